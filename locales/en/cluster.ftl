@@ -240,6 +240,7 @@ target-inconsistent = the LUNs of { $owner } do not match the access lists
 chap-secret-length-invalid = a CHAP secret must have 12 to 255 bytes, but one of these has { $length_bytes } (Microsoft's initiator accepts 12 to 16)
 chap-secret-reused = the mutual CHAP secret for { $initiator } is also used to authenticate an initiator: choose two different secrets
 chap-user-invalid = a CHAP user name must have 1 to 255 printable ASCII characters without spaces
+plan-stale = other calls keep changing the configuration: try again
 secrets-stale = a secret was changed in the meantime
 secret-unseal-failed = the secret cannot be decrypted: it was not encrypted with this cluster's key for this purpose
 

@@ -240,6 +240,7 @@ target-inconsistent = les LUN de { $owner } ne correspondent pas aux listes d’
 chap-secret-length-invalid = un secret CHAP doit avoir de 12 à 255 octets, mais l’un de ceux-ci en a { $length_bytes } (l’initiateur de Microsoft en accepte de 12 à 16)
 chap-secret-reused = le secret CHAP mutuel pour { $initiator } sert aussi à authentifier un initiateur : choisir deux secrets différents
 chap-user-invalid = un nom d’utilisateur CHAP doit avoir de 1 à 255 caractères ASCII imprimables, sans espaces
+plan-stale = d’autres appels modifient sans cesse la configuration : réessayez
 secrets-stale = un secret a été modifié entre-temps
 secret-unseal-failed = le secret ne peut pas être déchiffré : il n’a pas été chiffré pour cet usage avec la clé de ce cluster
 

@@ -42,17 +42,20 @@ use self::pending::{PendingVolumes, Reservation};
 use self::refusals::{Refusals, shortened, shortened_message};
 use self::routes::Route;
 use self::scope::{Allowed, Tenant};
-use super::management::ManagementService;
+use super::management::{Direct, ManagementService, NewEntry};
 use gemel_base::sync::Mutex;
+use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::scope::Scope;
 use gemel_cluster::state::user::Role;
 use gemel_control::actor::{Actor, CallSource};
-use gemel_control::control::status;
+use gemel_control::control::scopes::Need;
+use gemel_control::control::{Refusal, status};
 use gemel_message::{Message, message};
 use gemel_model::impact::Purpose;
 use gemel_node::event_log::EventReporter;
 use gemel_node::peer_clients::{clear_forwarded, forwarded};
+use gemel_plan::Caller;
 use gemel_rpc::error;
 use gemel_rpc::intent::{self, Intent};
 use gemel_rpc::management::management_client::ManagementClient;
@@ -60,16 +63,21 @@ use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::*;
 
 /// The declaration of a call, implemented by its request message.
-pub(crate) trait Call: Rpc + Sized + 'static {
+pub(crate) trait Call: Rpc + Sized + Sync + 'static {
     /// Its routes in the REST API. A call without one cannot be made with JSON.
     const ROUTES: &[Route] = &[];
 
     /// The lowest role that can make it.
     const ROLE: Role;
 
-    /// What it may take away without being confirmed. Only a call that changes nothing has none. Its handler must reach
+    /// `Some(carry_out)` if it changes something by a [`gemel_plan::Planner`]. It then has no [`Self::run`] of its own.
+    const PLAN: Option<Carrier<Self>> = None;
+
+    /// For a call that changes something without a plan: what it may take away without being confirmed. Its handler must reach
     /// [`intent::before_change`] before it changes anything; the control state and the data plane do that by themselves.
     const PURPOSE: Option<Purpose> = None;
+
+    const IS_CHANGE: bool = Self::PLAN.is_some() || Self::PURPOSE.is_some();
 
     /// Whether a token with a scope can make any such request. [`Self::filter`] still applies to the answer.
     const IS_OPEN_TO_SCOPES: bool = false;
@@ -128,12 +136,36 @@ pub(crate) trait Call: Rpc + Sized + 'static {
         calls.run_audited(name, request)
     }
 
+    /// The node that has to make its plan, if only one can.
+    fn node(&self, _: &ManagementService) -> Option<NodeName> {
+        None
+    }
+
+    /// Refuses a caller for a reason that the request alone does not show.
+    fn authorize(&self, _: &ManagementService, _: &Caller) -> Result<(), Status> {
+        Ok(())
+    }
+
+    /// Gives its plan the [`gemel_plan::Input`] that it needs. This changes nothing.
+    fn gather(
+        &self,
+        _: &ManagementService,
+        _: &mut gemel_plan::Plan,
+    ) -> impl Future<Output = Result<(), Refusal>> + Send {
+        async { Ok(()) }
+    }
+
     /// Carries it out, on this node or by forwarding it.
     fn run(
         service: &ManagementService,
         request: Request<Self>,
-    ) -> impl Future<Output = Answer<Self::Response>> + Send;
+    ) -> impl Future<Output = Answer<Self::Response>> + Send {
+        Self::PLAN.expect("a call has a plan or a handler")(service, request)
+    }
 }
+
+pub(crate) type Carrier<C> =
+    fn(&ManagementService, Request<C>) -> BoxFuture<'_, Answer<<C as Rpc>::Response>>;
 
 /// A request message, with the response that the protocol file gives it.
 pub(crate) trait Rpc: Clone + Send {
@@ -295,7 +327,7 @@ impl Calls {
             let may_destroy = actor.way == CallSource::Member
                 || actor.role == Role::Administrator && self.check_unscoped(&actor).is_ok();
             let accepts_loss = intent::current().or(given).is_some_and(|intent| intent.accepts_loss);
-            let trial = (accepts_loss && !may_destroy && C::PURPOSE.is_some()).then(|| {
+            let trial = (accepts_loss && !may_destroy && C::IS_CHANGE).then(|| {
                 let mut copy = Request::new(request.get_ref().clone());
                 copy.extensions_mut().insert(actor.clone());
                 self.run(&actor, copy).map_ok(drop).boxed()
@@ -303,12 +335,12 @@ impl Calls {
             let mut entry = act.filter(|_| !intent::is_dry_run()).map(|act| AuditEntry {
                 calls: self,
                 actor: &actor,
-                act: act + &flag(accepts_loss && C::PURPOSE.is_some(), "accept-loss"),
+                act: act + &flag(accepts_loss && C::IS_CHANGE, "accept-loss"),
                 outcome: Outcome::Interrupted,
             });
             let real = self.run(&actor, request).boxed();
             let running = refuse_destruction(trial).and_then(|()| real).boxed();
-            let answered = match given.filter(|_| C::PURPOSE.is_some() && intent::current().is_none()) {
+            let answered = match given.filter(|_| C::IS_CHANGE && intent::current().is_none()) {
                 Some(given) => given.carry_out(running).await,
                 None => running.await,
             };
@@ -329,6 +361,10 @@ impl Calls {
         let need = request.get_mut().restrict(&tenant)?;
         let _reservation = self.reserve_volumes(&tenant)?;
         let claim = match need {
+            Some(Need::Ownership(entry)) => {
+                request.extensions_mut().insert(NewEntry(entry));
+                None
+            }
             Some(need) => {
                 let peer = self.service.peer_usage(&tenant.scope);
                 control.scopes.provide(&tenant.scope, need, peer).boxed().await.map_err(status)?
@@ -353,7 +389,7 @@ impl Calls {
         &self,
         actor: &Actor,
         scope: Option<&Scope>,
-        request: Request<C>,
+        mut request: Request<C>,
     ) -> Answer<C::Response> {
         let mut warnings = Vec::new();
         if actor.way != CallSource::Member {
@@ -364,6 +400,7 @@ impl Calls {
             }
             warnings = request.get_ref().warnings(&state);
         }
+        request.extensions_mut().insert(Direct);
         self.run_gated(request, scope, warnings).await
     }
 
@@ -433,6 +470,13 @@ pub(crate) fn role_of<T>(request: &Request<T>) -> Role {
     request.extensions().get::<Actor>().map_or(Role::Viewer, |actor| actor.role)
 }
 
+/// The scope of the token whose call the other node has forwarded.
+pub(crate) fn forwarded_scope<T>(request: &Request<T>) -> Option<Scope> {
+    let label = intent::scope_of(request)?;
+    let (key, value) = label.split_once('=')?;
+    Some(Scope { key: key.to_owned(), value: value.to_owned(), quota_bytes: None })
+}
+
 /// The caller of a request: set by the layer that authenticated it, or taken from the Unix socket's peer credentials.
 fn actor_of<T>(request: &mut Request<T>) -> Result<Actor, Status> {
     let extensions = request.extensions();
@@ -481,7 +525,7 @@ macro_rules! calls {
 
         #[cfg(test)]
         fn declared_purposes() -> Vec<(&'static str, bool)> {
-            vec![$((stringify!($method), $Request::PURPOSE.is_some())),*]
+            vec![$((stringify!($method), $Request::IS_CHANGE)),*]
         }
 
         #[tonic::async_trait]
@@ -571,7 +615,7 @@ macro_rules! calls {
                 let (metadata, extensions, PlanCallRequest { call: name, request }) = request.into_parts();
                 let call = async move {
                     match name.as_str() {
-                        $(stringify!($method) if $Request::PURPOSE.is_some() => {
+                        $(stringify!($method) if $Request::IS_CHANGE => {
                             let request = Request::from_parts(metadata, extensions, intent::decode::<$Request>(&request)?);
                             self.run_audited(stringify!($method), request).await.map(drop)
                         })*

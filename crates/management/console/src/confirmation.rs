@@ -100,7 +100,8 @@ async fn is_loss(console: &Console, call: &str, request: &Map<String, Value>) ->
             listed.is_ok_and(|listed| listed.get_ref().hosts.iter().any(is_used))
         }
         "change_host_group" if request.contains_key("removed") => {
-            let (name, groups) = (text("name"), console.control.hosts.host_groups());
+            let (name, groups) =
+                (text("name"), console.control.core.look(gemel_plan::hosts::names::host_groups));
             groups.iter().any(|group| group.name == name && !group.volumes.is_empty())
         }
         _ => false,

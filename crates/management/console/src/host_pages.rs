@@ -64,7 +64,7 @@ pub(crate) fn initiator_field(page: &Page) -> Field {
 
 /// The groups, the hosts and the known initiators.
 fn known_entries(page: &Page) -> Vec<(String, String)> {
-    let groups = page.console.control.hosts.host_groups();
+    let groups = page.console.control.core.look(gemel_plan::hosts::names::host_groups);
     let names = groups.iter().map(|group| (format!("group:{}", group.name), String::new()));
     names.chain(known_hosts(page)).chain(known_initiators(page, &groups)).collect()
 }
@@ -218,7 +218,7 @@ pub async fn access(page: Page) -> Result<Response, Unavailable> {
 pub async fn groups(page: Page) -> Result<Response, Unavailable> {
     let credentials =
         page.require(page.service().list_chap(Request::new(ListChapRequest {})).await)?.credentials;
-    let groups = page.console.control.hosts.host_groups();
+    let groups = page.console.control.core.look(gemel_plan::hosts::names::host_groups);
     let known = known_initiators(&page, &groups);
     let hosts =
         page.require(page.service().list_named_hosts(Request::new(ListNamedHostsRequest {})).await)?.hosts;

@@ -15,6 +15,7 @@ use gemel_cluster::name::{HostName, InitiatorName};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_message::{ToMessage, message};
+use gemel_plan::hosts::access;
 use gemel_rpc::schema;
 
 /// The dialog for a new volume.
@@ -105,9 +106,10 @@ pub async fn allow(
     let request = json!({ "volume": volume, "initiator": initiator, "lun": lun, "read_only": mode });
     let mut answer = form.call("allow_access", request.clone()).await?;
     if is_read_only {
-        let hosts = &form.console.control.hosts;
-        let mut others = hosts.entries_covering(volume, &initiator);
-        others.retain(|other| hosts.access_entry(volume, other).is_ok_and(|access| !access.read_only));
+        let covering = access::covering(&form.console.control.core.state(), volume, &entry);
+        let others = Vec::from_iter(
+            covering.into_iter().filter(|other| !other.read_only).map(|other| other.initiator),
+        );
         if !others.is_empty() {
             answer.warnings.push(message!("console-still-writable", entries = others.join(", ")));
         }
@@ -124,7 +126,8 @@ async fn entry_with_lun<'a>(
     let control = &form.console.control;
     // A second entry would leave the first as it is, and show the host its disk twice.
     let has_own_entry = matches!(entry, AllowedInitiator::Named(_))
-        && control.hosts.access_entry(volume, &entry.to_string()).is_ok();
+        && access::list(&control.core.state(), volume)
+            .is_ok_and(|all| all.iter().any(|known| known.initiator == entry.to_string()));
     let lun = match form.fields.get("lun").trim() {
         "" if entry == AllowedInitiator::Everyone => "",
         "" if !form.fields.get("own_target").is_empty() => "none",

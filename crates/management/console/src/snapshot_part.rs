@@ -123,7 +123,8 @@ fn schedule_part(page: &Page, volume: &Volume) -> Html {
             row_actions(remove),
         ]
     });
-    let mut policies = page.console.control.policies.policies();
+    let mut policies =
+        gemel_plan::policies::list(&page.console.control.core.state(), gemel_control::control::now_ms());
     policies.retain(|policy| volume.policies.contains(&policy.name));
     let of_policies =
         policies.iter().flat_map(|policy| policy.schedules.iter().map(move |schedule| (policy, schedule)));

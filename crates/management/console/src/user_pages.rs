@@ -26,7 +26,14 @@ pub async fn users(page: Page) -> Response {
     if !page.may(Role::Administrator) {
         return StatusCode::FORBIDDEN.into_response();
     }
-    let rows: Vec<_> = page.console.control.users.users().iter().map(|user| user_row(&page, user)).collect();
+    let rows: Vec<_> = page
+        .console
+        .control
+        .core
+        .look(gemel_plan::users::list)
+        .iter()
+        .map(|user| user_row(&page, user))
+        .collect();
     let head = ["console-name", "console-role", "console-password", "console-api-tokens", ""];
     let scopes = page.service().list_scopes(tonic::Request::new(ListScopesRequest {})).await;
     let scopes = scopes.map(|listed| listed.into_inner().scopes).unwrap_or_default();
@@ -107,8 +114,8 @@ fn second_factor_part(page: &Page) -> Html {
     let is_on = page
         .console
         .control
-        .users
-        .users()
+        .core
+        .look(gemel_plan::users::list)
         .iter()
         .any(|user| user.name == page.session.actor.name && user.second_factor);
     let opener = if is_on { "console-second-factor-off" } else { "console-second-factor-on" };
@@ -163,7 +170,13 @@ pub(crate) async fn change_second_factor(form: Submission) -> Response {
 
 fn token_part(page: &Page) -> Html {
     let actor = &page.session.actor;
-    let user = page.console.control.users.users().into_iter().find(|user| user.name == actor.name);
+    let user = page
+        .console
+        .control
+        .core
+        .look(gemel_plan::users::list)
+        .into_iter()
+        .find(|user| user.name == actor.name);
     let tokens = user.map(|user| user.tokens).unwrap_or_default();
     let rows = tokens.iter().map(|token| {
         let until = token.until_ms.map_or_else(|| cell(page.label("console-never-expires")), time);

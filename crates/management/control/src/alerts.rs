@@ -24,12 +24,13 @@ use gemel_alerts::message::{Message, Sender};
 use gemel_alerts::watch::{AlertTracker, RecentEvents, Responsibility, SentAlert};
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::AlertName;
-use gemel_cluster::state::alert::{AlertTarget, Channel, Level};
+use gemel_cluster::state::alert::{AlertTarget, Channel};
 use gemel_message::{ToMessage, message};
 use gemel_node::event_log::{Event, EventLog, EventReporter};
 use gemel_node::faults::FaultKind;
 use gemel_node::remembered::Remembered;
-use gemel_rpc::management::{AlertTest, Attention, Severity, Status};
+use gemel_plan::recipients::severity;
+use gemel_rpc::management::{AlertTest, Attention, Status};
 
 /// Status polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -450,15 +451,6 @@ impl Alerts {
     }
 }
 
-/// Converts an alert level to its API form.
-pub fn severity(level: Level) -> Severity {
-    match level {
-        Level::Info => Severity::Info,
-        Level::Warning => Severity::Warning,
-        Level::Error => Severity::Error,
-    }
-}
-
 /// What the alert about a node's failed deliveries is about.
 fn fault_subject(name: &AlertName) -> String {
     format!("alert {name}")
@@ -474,6 +466,7 @@ fn has_come(minute: u32, (after, through): (u64, u64)) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use gemel_cluster::state::alert::Level;
 
     #[test]
     fn a_summary_comes_once_a_day() {

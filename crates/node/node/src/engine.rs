@@ -107,8 +107,6 @@ pub enum Request {
     OpenVolume(VolumeSpec, Reply<()>),
     /// Clear the range between a volume's current end and a larger size, before the new size is recorded.
     PrepareGrowth(VolumeId, u64, Reply<()>),
-    /// Grow or shrink a volume.
-    ResizeVolume(VolumeId, u64, Reply<()>),
     /// Close the volume's sessions, stop serving it and free its space.
     DeleteVolume(VolumeId, Reply<()>),
     /// Move a mirrored volume from this node to the other node, for this reason. Returns whether that is currently
@@ -182,7 +180,7 @@ pub enum Request {
     Inventory(Reply<Inventory>),
     /// Report the current state.
     Report(Reply<Box<EngineReport>>),
-    /// Follow the control state up to this one at least, and wait until the pool has stored the labels of these volumes.
+    /// Follow the control state up to this one at least, and wait until these volumes have their labels and sizes.
     Follow(Arc<ControlState>, Vec<VolumeId>, Reply<()>),
     /// Follow the control state up to this one at least, and wait until hosts that have lost access can change nothing. The
     /// first such request must bring a source of credentials; from then on, the access rules follow the state.

@@ -176,7 +176,10 @@ impl ControlState {
             Command::UseCode { user, step } => self.use_code(user, step),
             Command::SetRebalance { is_on } => Ok(Outcome::of_setting(&mut self.is_rebalancing, is_on)),
             Command::SetCompression { volume, is_on } => self.set_compression(volume.as_ref(), is_on),
-            Command::Batch(commands) => self.apply_batch(incarnation, commands),
+            Command::Commit { revision, .. } if revision != self.revision => Err(Rejection::StalePlan),
+            Command::Batch(commands) | Command::Commit { commands, .. } => {
+                self.apply_batch(incarnation, commands)
+            }
         }
     }
 
@@ -189,7 +192,8 @@ impl ControlState {
             if let Command::BeginEpoch { .. }
             | Command::ForcePrimary { .. }
             | Command::RaiseFormat { .. }
-            | Command::Batch(_) = command
+            | Command::Batch(_)
+            | Command::Commit { .. } = command
             {
                 return Err(Category::Invalid.because(message!("command-not-batchable")));
             }

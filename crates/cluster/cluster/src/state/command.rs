@@ -552,4 +552,10 @@ pub enum Command {
     },
     /// Applies all of these commands or none. They must be ones that the quorum does not examine: no epoch, format or batch.
     Batch(Vec<Command>),
+    /// The same for the commands of a plan, if the configuration is still the one that the plan has read.
+    Commit {
+        /// [`super::ControlState::revision`] at that time.
+        revision: u64,
+        commands: Vec<Command>,
+    },
 }

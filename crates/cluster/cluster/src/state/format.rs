@@ -8,7 +8,7 @@
 //! What formats before [`BASE_FORMAT`] did differently is in `legacy.rs`.
 
 use super::replication::ReplicationCommand;
-use super::{Command, ControlState, Outcome, Rejection, legacy};
+use super::{Command, ControlState, Outcome, Rejection, legacy, revision};
 
 /// The newest format that this release supports.
 pub const NEWEST_FORMAT: u32 = 24;
@@ -75,6 +75,9 @@ impl Command {
         legacy::format_of_essential(self).unwrap_or_else(|| match self {
             Self::RaiseFormat { format } => *format,
             Self::Batch(commands) => commands.iter().map(Self::format).fold(BASE_FORMAT, u32::max),
+            Self::Commit { commands, .. } => {
+                commands.iter().map(Self::format).fold(revision::FORMAT, u32::max)
+            }
             Self::KeepLabels(_) => 24,
             Self::Replicate(ReplicationCommand::Swap(changes))
                 if changes.values().flat_map(|(_, new)| new).any(|new| !new.standing().is_current()) =>

@@ -48,6 +48,7 @@ mod rejection;
 pub mod remote;
 pub mod replication;
 pub mod retention;
+mod revision;
 pub mod roster;
 pub mod schedule;
 pub mod scope;
@@ -92,6 +93,8 @@ use self::volume_table::VolumeTable;
 pub struct ControlState {
     format: format::Format,
     applied_index: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    revision: u64,
     cluster: Option<Cluster>,
     nodes: BTreeMap<NodeName, Node>,
     #[serde(default)]
@@ -219,7 +222,10 @@ impl ControlState {
         if self.cluster.is_none() && !matches!(command, Command::CreateCluster { .. }) {
             return Err(Rejection::NoCluster);
         }
-        self.apply_command(incarnation, command)
+        let is_counted = self.counts_revisions() && !self.is_progress(&command);
+        let outcome = self.apply_command(incarnation, command)?;
+        self.revision += u64::from(is_counted && outcome != Outcome::Unchanged);
+        Ok(outcome)
     }
 
     /// Index of the last entry applied.

@@ -21,6 +21,8 @@ pub enum Rejection {
     BadRemoteToken,
     /// A volume's replication record has changed since it was read.
     StaleReplication(VolumeName),
+    /// The configuration has changed since a plan read it.
+    StalePlan,
     /// There is no cluster yet.
     NoCluster,
     NoSuchNode(NodeName),
@@ -133,6 +135,7 @@ impl ToMessage for Rejection {
             Self::NoSuchHostGroup(group) => message!("host-group-not-found", group),
             Self::NoSuchRemote(remote) => message!("remote-not-found", remote),
             Self::BadRemoteToken => message!("remote-token-refused"),
+            Self::StalePlan => message!("plan-stale"),
             Self::StaleReplication(volume) => message!("replication-stale", volume),
             Self::NoCluster => message!("cluster-not-created"),
             Self::NoSuchNode(node) => message!("node-not-found", node),

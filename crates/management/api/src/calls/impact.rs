@@ -40,10 +40,7 @@ impl Calls {
             *field |= intent::is_dry_run();
             *field
         });
-        let forwarded = intent::scope_of(&request).and_then(|label| {
-            let (key, value) = label.split_once('=')?;
-            Some(Scope { key: key.to_owned(), value: value.to_owned(), quota_bytes: None })
-        });
+        let forwarded = super::forwarded_scope(&request);
         let gate = self.gate(purpose, scope.or(forwarded.as_ref()), is_own_dry_run);
         if intent::is_dry_run() {
             // Some dry runs are audited, because they connect to something.

@@ -12,14 +12,14 @@ use tonic::{Code, Status};
 
 use gemel_cluster::name::{InitiatorName, VolumeName};
 use gemel_cluster::state::access::AllowedInitiator;
-use gemel_cluster::state::host::HostCommand;
-use gemel_cluster::state::scope::{Scope, ScopeCommand};
+use gemel_cluster::state::scope::Scope;
 use gemel_cluster::state::user::Role;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_cluster::state::{ControlState, Rejection};
 use gemel_control::control::scopes::Need;
-use gemel_control::control::{identity, retained_name, status};
+use gemel_control::control::{retained_name, status};
 use gemel_message::{Message, message};
+use gemel_plan::volumes::identity;
 use gemel_rpc::error;
 use gemel_rpc::management::Volume;
 
@@ -373,23 +373,13 @@ impl Tenant {
         if let Some(host) = added.iter().find(|member| !is_free(member)) {
             return self.denied(message!("scope-host", host));
         }
-        let create = match entry.clone() {
-            _ if self.manages(&entry) => return Ok(None),
-            _ if self.state.has_entry(&entry) => return self.denied(message!("scope-host", host = entry)),
-            AllowedInitiator::Host(name) => {
-                let added =
-                    added.iter().map(|member| parsed(&member.to_string())).collect::<Result<_, _>>()?;
-                HostCommand::Change { name, added, removed: BTreeSet::new() }
+        match entry {
+            _ if self.manages(&entry) => Ok(None),
+            AllowedInitiator::Host(_) | AllowedInitiator::Group(_) if !self.state.has_entry(&entry) => {
+                Ok(Some(Need::Ownership(entry)))
             }
-            AllowedInitiator::Group(name) => {
-                HostCommand::ChangeGroup { name, added, removed: BTreeSet::new() }
-            }
-            AllowedInitiator::Everyone | AllowedInitiator::Named(_) => {
-                return self.denied(message!("scope-host", host = entry));
-            }
-        };
-        let own = ScopeCommand::Own { entry, label: self.scope.label() };
-        Ok(Some(Need::Commands(vec![Command::Scopes(own), Command::Hosts(create)])))
+            _ => self.denied(message!("scope-host", host = entry)),
+        }
     }
 
     /// Allows a call for an existing host or group of the scope.

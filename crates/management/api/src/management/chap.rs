@@ -2,12 +2,12 @@
 
 use super::*;
 use gemel_cluster::state::former_chap::FORMER_PREFIX;
-use gemel_cluster::state::scope::Scope;
+use gemel_plan::hosts::chap_users;
 
 impl Call for messages::SetChapRequest {
     const ROUTES: &[Route] = &[put("/chap/{initiator}")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("access chap set {}", self.initiator))
@@ -17,19 +17,10 @@ impl Call for messages::SetChapRequest {
         tenant.set_chap(&self.initiator)
     }
 
-    fn is_one_step(&self) -> bool {
-        true
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
         service.refresh_hosts().await;
-        let (entry, is_foreign) =
-            (request.get_ref().initiator.clone(), request.extensions().get::<Scope>().is_none());
-        let mut set = service.control.hosts.set_chap(request.into_inner()).await;
-        if set.is_ok() {
-            set = service.control.scopes.follow_chap(&entry, is_foreign).await;
-        }
-        service.confirmed(set.map(|()| messages::SetChapResponse {})).await
+        service.gather_credentials(plan);
+        Ok(())
     }
 }
 
@@ -41,14 +32,14 @@ impl Call for messages::ListChapRequest {
     const ROLE: Role = Role::Viewer;
 
     async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
-        answer(Ok(messages::ListChapResponse { credentials: service.control.hosts.chap_users() }))
+        answer(Ok(messages::ListChapResponse { credentials: service.control.core.look(chap_users) }))
     }
 }
 
 impl Call for messages::ClearChapRequest {
     const ROUTES: &[Route] = &[delete("/chap/{initiator}")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("access chap clear {}", self.initiator))
@@ -58,9 +49,9 @@ impl Call for messages::ClearChapRequest {
         tenant.own_host(self.initiator.strip_prefix(FORMER_PREFIX).unwrap_or(&self.initiator))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
         service.refresh_hosts().await;
-        let cleared = service.control.hosts.clear_chap(request.into_inner()).await;
-        service.confirmed(cleared.map(|()| messages::ClearChapResponse {})).await
+        service.gather_credentials(plan);
+        Ok(())
     }
 }

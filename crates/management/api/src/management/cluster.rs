@@ -293,15 +293,10 @@ impl Call for messages::CreateAdministratorRequest {
 impl Call for messages::RevokeAdministratorRequest {
     const ROUTES: &[Route] = &[delete("/administrators/{name}")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster administrator revoke {}", self.name))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.revoke(&request.into_inner().name).await?;
-        Ok(Response::new(messages::RevokeAdministratorResponse {}))
     }
 }
 

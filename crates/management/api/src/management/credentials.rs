@@ -54,14 +54,6 @@ impl ManagementService {
         Ok(messages::Administrator { name: name.to_string(), identity })
     }
 
-    pub(super) async fn revoke(&self, name: &str) -> Result<(), Status> {
-        let name: NodeName = name.parse().map_err(invalid_name)?;
-        if self.join_service.is_none() {
-            return Err(failed_precondition(message!("identities-need-pair")));
-        }
-        self.control.users.revoke_administrator(name).await.map_err(status)
-    }
-
     pub(super) async fn new_join_token(
         &self,
         request: messages::CreateJoinTokenRequest,

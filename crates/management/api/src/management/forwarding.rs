@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
@@ -43,11 +44,25 @@ impl ManagementService {
         node: impl Fn(&C) -> Option<NodeName>,
         here: impl Fn(C) -> F,
     ) -> Answer<C::Response> {
+        self.route_answer(request, node, |message| here(message).map(answer)).await
+    }
+
+    /// The same for a call that makes its whole answer.
+    pub(super) async fn route_answer<C: Rpc, F: Future<Output = Answer<C::Response>>>(
+        &self,
+        request: Request<C>,
+        node: impl Fn(&C) -> Option<NodeName>,
+        here: impl Fn(C) -> F,
+    ) -> Answer<C::Response> {
         let (was_forwarded, message, mut tries) = (is_forwarded(&request), request.into_inner(), 0);
         loop {
             let other = self.forwarding_client(node(&message), was_forwarded).await?;
             tries += 1;
-            match forward_or(other, message.clone(), &here).await {
+            let answered = match other {
+                Some(other) => message.clone().forward(other).await,
+                None => here(message.clone()).await,
+            };
+            match answered {
                 Err(status) if status.code() == Code::Aborted && !was_forwarded && tries < MAX_TRIES => {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -130,15 +145,6 @@ impl ManagementService {
         let ended = futures::future::select(Box::pin(confirmed), Box::pin(lost));
         let late = |_| failed_precondition(message!("change-not-confirmed", node));
         tokio::time::timeout(CATCH_UP_TIMEOUT, ended).await.map(drop).map_err(late)
-    }
-
-    /// Answers a change of the access rules once it has taken effect on both nodes. A request that finds nothing to remove
-    /// may repeat one that was not confirmed.
-    pub(super) async fn confirmed<T>(&self, changed: Result<T, Refusal>) -> Answer<T> {
-        if matches!(changed, Ok(_) | Err(Refusal::NotFound(_))) {
-            self.confirm_on_other(None).await?;
-        }
-        answer(changed)
     }
 
     /// The set-aside snapshots, which exist on one node only, of one volume or of all. Also returns a node that could

@@ -1,6 +1,8 @@
 //! The calls for hosts: their sessions, load, reservations and access.
 
 use super::*;
+use gemel_plan::hosts::names::{host_groups, named_hosts};
+use gemel_plan::hosts::{access, reservations};
 
 impl Call for messages::ListHostsRequest {
     const ROUTES: &[Route] = &[
@@ -38,7 +40,7 @@ impl Call for messages::ListNamedHostsRequest {
     }
 
     async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
-        answer(Ok(messages::ListNamedHostsResponse { hosts: service.control.hosts.named_hosts() }))
+        answer(Ok(messages::ListNamedHostsResponse { hosts: service.control.core.look(named_hosts) }))
     }
 }
 
@@ -49,7 +51,7 @@ impl Call for messages::ChangeHostRequest {
         patch("/named-hosts/{name}").shaped(Shape::Preset("existing")).named("set_host"),
     ];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_ACCESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let verb = if self.create { "add" } else { "set" };
@@ -82,19 +84,16 @@ impl Call for messages::ChangeHostRequest {
         }
     }
 
-    fn is_one_step(&self) -> bool {
-        true
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.confirmed(service.control.hosts.change_host(request.into_inner()).await).await
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        service.gather_credentials(plan);
+        Ok(())
     }
 }
 
 impl Call for messages::RemoveHostRequest {
     const ROUTES: &[Route] = &[delete("/named-hosts/{name}")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("host remove {}", self.name))
@@ -104,9 +103,9 @@ impl Call for messages::RemoveHostRequest {
         tenant.own_host(&format!("host:{}", self.name.trim_start_matches("host:")))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let removed = service.control.hosts.remove_host(&request.into_inner().name).await;
-        service.confirmed(removed.map(|()| messages::RemoveHostResponse {})).await
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        service.gather_credentials(plan);
+        Ok(())
     }
 }
 
@@ -123,14 +122,10 @@ impl Call for messages::CatchUpRequest {
 impl Call for messages::AcknowledgeHostRequest {
     const ROUTES: &[Route] = &[post("/hosts/{initiator}/acknowledge")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("host acknowledge {}{}", self.initiator, flag(self.undo, "undo")))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        done(service.control.hosts.acknowledge_host(request.into_inner()).await)
     }
 }
 
@@ -179,8 +174,10 @@ impl Call for messages::ListReservationsRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        let report = service.control.data_plane.report_in_time().await.map_err(status)?;
         let mut reservations =
-            service.control.hosts.reservations(&request.get_ref().volume).await.map_err(status)?;
+            reservations::list(&service.control.core.state(), &report, &request.get_ref().volume)
+                .map_err(status)?;
         if !is_forwarded(&request) {
             let theirs = service.ask_other(request.into_inner()).await;
             // Only a volume's primary knows a reservation made with RESERVE.
@@ -195,7 +192,7 @@ impl Call for messages::ListReservationsRequest {
 impl Call for messages::ClearReservationsRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{volume}/reservations")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("reservation clear {}", self.volume))
@@ -205,19 +202,20 @@ impl Call for messages::ClearReservationsRequest {
         tenant.own(&self.volume)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let clear = async |message: Self| {
-            service.control.hosts.clear_reservations(&message.volume).await?;
-            Ok(messages::ClearReservationsResponse {})
-        };
-        service.on_primary(request, |message| &message.volume, clear).await
+    fn node(&self, service: &ManagementService) -> Option<NodeName> {
+        service.control.core.primary_of(&self.volume)
+    }
+
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        plan.input.report = service.control.data_plane.report_in_time().await?;
+        Ok(())
     }
 }
 
 impl Call for messages::AllowAccessRequest {
     const ROUTES: &[Route] = &[put("/volumes/{volume}/access/{initiator}")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_ACCESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let mode = flag(self.read_only.is_some(), if self.read_only() { "read-only" } else { "read-write" });
@@ -234,41 +232,24 @@ impl Call for messages::AllowAccessRequest {
         tenant.in_use(&self.volume)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        if lun_choice(&request.get_ref().lun).map_err(status)?.is_none()
-            && (request.get_ref().exclusive
-                || request.get_ref().if_released
-                || request.get_ref().keep_formatting)
-        {
-            return Err(error::status(Code::InvalidArgument, message!("lun-condition-without-lun")));
+    // Only a volume's primary can clone its snapshots.
+    fn node(&self, service: &ManagementService) -> Option<NodeName> {
+        service.control.core.primary_of(self.volume.split_once('@')?.0)
+    }
+
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        let Some((volume, snapshot)) = self.volume.split_once('@') else { return Ok(()) };
+        match access::export_of(&plan.state(), plan.volume(volume)?.id, snapshot) {
+            Some(_) => Ok(()),
+            None => service.control.commits.find_snapshot(plan, volume, snapshot).await,
         }
-        let allow = async |mut message: messages::AllowAccessRequest| {
-            if let Some((volume, snapshot)) = message.volume.split_once('@') {
-                let export =
-                    service.control.volumes.export_snapshot(volume, snapshot, &message.initiator).await?;
-                (message.volume, message.read_only) = (export.to_string(), Some(true));
-            }
-            if let Err(refusal) = service.control.hosts.allow_access(message.clone()).await {
-                // The refusal says more than a failure to clean up.
-                let _ = service.remove_unused_export(message.volume).await;
-                return Err(refusal);
-            }
-            let messages::AccessEntry { volume, target, lun, read_only, .. } =
-                service.control.hosts.access_entry(&message.volume, &message.initiator)?;
-            let wwid = service.control.volumes.volume_identity(&volume)?.wwid;
-            Ok(messages::AllowAccessResponse { volume, target, wwid, lun, read_only })
-        };
-        // Only a volume's primary can clone its snapshots.
-        let node = |message: &Self| service.control.core.primary_of(message.volume.split_once('@')?.0);
-        let allowed = service.route(request, node, allow).await?;
-        service.confirm_on_other(None).await.map(|()| allowed)
     }
 }
 
 impl Call for messages::DenyAccessRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{volume}/access/{initiator}")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!(
@@ -284,32 +265,8 @@ impl Call for messages::DenyAccessRequest {
         tenant.visible(&self.volume).map(|_| None)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let mut message = request.into_inner();
-        if let Some((volume, snapshot)) = message.volume.split_once('@') {
-            message.volume =
-                service.control.volumes.snapshot_export(volume, snapshot).map_err(status)?.name.to_string();
-        }
-        let (name, initiator) = (message.volume.clone(), message.initiator.clone());
-        service.confirmed(service.control.hosts.deny_access(message).await).await?;
-        let still_allowed_by = service.control.hosts.entries_covering(&name, &initiator);
-        service.remove_unused_export(name).await?;
-        answer(Ok(messages::DenyAccessResponse { still_allowed_by }))
-    }
-
     fn filter(answer: &mut Self::Response, tenant: &Tenant) {
         answer.still_allowed_by.retain(|entry| tenant.may_map_to(entry));
-    }
-}
-
-impl ManagementService {
-    /// Deletes the volume if it exports a snapshot to nobody.
-    async fn remove_unused_export(&self, name: String) -> Result<(), Status> {
-        if !self.control.volumes.is_unused_export(&name) {
-            return Ok(());
-        }
-        let delete = messages::DeleteVolumeRequest { name, force: true, purge: true, ..Default::default() };
-        self.delete_volume(Request::new(delete)).await.map(drop)
     }
 }
 
@@ -329,7 +286,7 @@ impl Call for messages::ListAccessRequest {
     }
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let entries = service.control.hosts.access(&request.into_inner().volume).await;
+        let entries = access::list(&service.control.core.state(), &request.into_inner().volume);
         answer(entries.map(|entries| messages::ListAccessResponse { entries }))
     }
 }
@@ -348,7 +305,7 @@ impl Call for messages::ListHostGroupsRequest {
     }
 
     async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
-        answer(Ok(messages::ListHostGroupsResponse { groups: service.control.hosts.host_groups() }))
+        answer(Ok(messages::ListHostGroupsResponse { groups: service.control.core.look(host_groups) }))
     }
 }
 
@@ -358,7 +315,7 @@ impl Call for messages::ChangeHostGroupRequest {
         put("/host-groups/{name}").shaped(Shape::Preset("replace")).named("put_host_group"),
     ];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_ACCESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let parts = [
@@ -380,19 +337,16 @@ impl Call for messages::ChangeHostGroupRequest {
         }
     }
 
-    fn is_one_step(&self) -> bool {
-        true
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.confirmed(service.control.hosts.change_host_group(request.into_inner()).await).await
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        service.gather_credentials(plan);
+        Ok(())
     }
 }
 
 impl Call for messages::RemoveHostGroupRequest {
     const ROUTES: &[Route] = &[delete("/host-groups/{name}")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("access group remove {}", self.name))
@@ -402,9 +356,9 @@ impl Call for messages::RemoveHostGroupRequest {
         tenant.own_host(&format!("group:{}", self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let removed = service.control.hosts.remove_host_group(&request.into_inner().name).await;
-        service.confirmed(removed.map(|()| messages::RemoveHostGroupResponse {})).await
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        service.gather_credentials(plan);
+        Ok(())
     }
 }
 
@@ -431,6 +385,12 @@ impl ManagementService {
                 .await;
         };
         futures::future::join(sessions, keys).await;
+    }
+
+    /// What a plan needs that may give connected initiators other credentials.
+    pub(super) fn gather_credentials(&self, plan: &mut Plan) {
+        self.control.commits.open_secrets(plan);
+        plan.input.sessions = self.control.hosts.sessions_by_node();
     }
 
     pub(super) async fn refresh_hosts(&self) {

@@ -4,10 +4,10 @@ use futures::future::BoxFuture;
 
 use super::*;
 use crate::calls::Calls;
-use gemel_control::control::gate::silent_nodes;
 use gemel_model::conditions::nodes::pool_differences;
 use gemel_model::facts::Facts;
 use gemel_model::impact::Change;
+use gemel_plan::silent_nodes;
 
 impl Call for messages::ListNoticesRequest {
     const ROUTES: &[Route] = &[get("/notices")];

@@ -3,12 +3,14 @@
 use futures::FutureExt;
 
 use super::*;
+use gemel_control::accounts::{key::Key, password};
+use gemel_control::control::random_failed;
 
 impl Call for messages::SetAlertRequest {
     const ROUTES: &[Route] =
         &[put("/alerts"), put("/alerts/{name}").shaped(Shape::Within("alert")).named("put_alert")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     // The message cannot tell an omitted setting, which stays, from a zero.
     fn complete(request: &mut serde_json::Value, state: &gemel_cluster::state::ControlState) {
@@ -32,26 +34,19 @@ impl Call for messages::SetAlertRequest {
         audited(format!("alert add {}", self.alert.as_ref().map_or("", |alert| alert.name.as_str())))
     }
 
-    fn is_one_step(&self) -> bool {
-        true
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.recipients.set_alert(request.into_inner()).await)
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        service.control.commits.open_secrets(plan);
+        Ok(())
     }
 }
 
 impl Call for messages::RemoveAlertRequest {
     const ROUTES: &[Route] = &[delete("/alerts/{name}")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("alert remove {}", self.name))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        done(service.control.recipients.remove_alert(&request.into_inner().name).await)
     }
 }
 
@@ -131,89 +126,73 @@ impl Call for messages::ListUsersRequest {
     const ROLE: Role = Role::Administrator;
 
     async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
-        answer(Ok(messages::ListUsersResponse { users: service.control.users.users() }))
+        answer(Ok(messages::ListUsersResponse { users: service.control.core.look(gemel_plan::users::list) }))
     }
 }
 
 impl Call for messages::AddUserRequest {
     const ROUTES: &[Route] = &[post("/users")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("user add {} --role {}", self.name, self.role))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let added = service.control.users.add_user(request.into_inner()).await;
-        answer(added.map(|access| messages::UserAccess { consoles: service.consoles.clone(), ..access }))
+    async fn gather(&self, _: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        gather_password(plan, &self.password).await
     }
 }
 
 impl Call for messages::RemoveUserRequest {
     const ROUTES: &[Route] = &[delete("/users/{name}")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("user remove {}", self.name))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let keeps_one = needs_user(&request);
-        done(service.control.users.remove_user(&request.into_inner().name, keeps_one).await)
     }
 }
 
 impl Call for messages::SetUserRoleRequest {
     const ROUTES: &[Route] = &[put("/users/{name}/role")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("user role {} {}", self.name, self.role))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let keeps_one = needs_user(&request);
-        answer(service.control.users.set_user_role(request.into_inner(), keeps_one).await)
     }
 }
 
 impl Call for messages::SetPasswordRequest {
     const ROUTES: &[Route] = &[put("/users/{name}/password")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let link = if self.password.is_empty() { " --link" } else { "" };
         audited(format!("user password {}{link}", self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let set = service.control.users.set_password(request.into_inner()).await;
-        answer(set.map(|access| messages::UserAccess { consoles: service.consoles.clone(), ..access }))
+    async fn gather(&self, _: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        gather_password(plan, &self.password).await
     }
 }
 
 impl Call for messages::RemoveSecondFactorRequest {
     const ROUTES: &[Route] = &[delete("/users/{name}/second-factor")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("user reset-totp {}", self.name))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.users.set_second_factor(&request.into_inner().name, None).await)
     }
 }
 
 impl Call for messages::CreateApiTokenRequest {
     const ROUTES: &[Route] = &[post("/users/{user}/tokens")];
     const ROLE: Role = Role::Viewer;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn role(&self, actor: &Actor) -> Role {
         own(&self.user, actor)
@@ -230,16 +209,23 @@ impl Call for messages::CreateApiTokenRequest {
         ))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let asking = role_of(&request);
-        answer(service.control.users.create_api_token(request.into_inner(), asking).await)
+    fn authorize(&self, service: &ManagementService, caller: &Caller) -> Result<(), Status> {
+        service
+            .control
+            .users
+            .count_token_change(&self.user.parse().map_err(invalid_name)?, caller.role)
+            .map_err(status)
+    }
+
+    async fn gather(&self, _: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        gather_key(plan)
     }
 }
 
 impl Call for messages::RemoveApiTokenRequest {
     const ROUTES: &[Route] = &[delete("/users/{user}/tokens/{name}")];
     const ROLE: Role = Role::Viewer;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn role(&self, actor: &Actor) -> Role {
         own(&self.user, actor)
@@ -249,9 +235,12 @@ impl Call for messages::RemoveApiTokenRequest {
         audited(format!("user token remove {} {}", self.user, self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let asking = role_of(&request);
-        done(service.control.users.remove_api_token(request.into_inner(), asking).await)
+    fn authorize(&self, service: &ManagementService, caller: &Caller) -> Result<(), Status> {
+        service
+            .control
+            .users
+            .count_token_change(&self.user.parse().map_err(invalid_name)?, caller.role)
+            .map_err(status)
     }
 }
 
@@ -260,12 +249,18 @@ fn own(user: &str, actor: &Actor) -> Role {
     if user == actor.name && actor.way == CallSource::Console { Role::Viewer } else { Role::Administrator }
 }
 
-/// Whether the caller's interface is of no use without an administrator among the users. The command line needs none.
-fn needs_user<T>(request: &Request<T>) -> bool {
-    request
-        .extensions()
-        .get::<Actor>()
-        .is_some_and(|actor| matches!(actor.way, CallSource::Console | CallSource::Script))
+/// The hash of a password, or the key of a link if there is none.
+async fn gather_password(plan: &mut Plan, password: &str) -> Result<(), Refusal> {
+    if password.is_empty() {
+        return gather_key(plan);
+    }
+    plan.input.password = Some(password::hash(password).await?);
+    Ok(())
+}
+
+fn gather_key(plan: &mut Plan) -> Result<(), Refusal> {
+    plan.input.key = Some(Key::random().map_err(random_failed)?);
+    Ok(())
 }
 
 #[cfg(test)]

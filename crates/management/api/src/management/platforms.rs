@@ -115,7 +115,7 @@ impl Call for messages::GetHostLunsRequest {
 impl Call for messages::ReleaseLunsRequest {
     const ROUTES: &[Route] = &[post("/named-hosts/{name}/luns/release")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let luns: String = self.luns.iter().map(|lun| format!(" {lun}")).collect();
@@ -125,10 +125,6 @@ impl Call for messages::ReleaseLunsRequest {
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.use_host(&self.name)
     }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        done(service.control.hosts.release_luns(request.into_inner()).await)
-    }
 }
 
 impl Call for messages::ListScopesRequest {
@@ -137,7 +133,8 @@ impl Call for messages::ListScopesRequest {
     const IS_OPEN_TO_SCOPES: bool = true;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let (mut scopes, own) = (service.control.scopes.list(), request.extensions().get::<Scope>());
+        let (mut scopes, own) =
+            (service.control.core.look(gemel_plan::scopes::list), request.extensions().get::<Scope>());
         scopes.retain(|scope| own.is_none_or(|callers| callers.label() == scope.label));
         answer(Ok(messages::ListScopesResponse { scopes }))
     }
@@ -146,15 +143,11 @@ impl Call for messages::ListScopesRequest {
 impl Call for messages::SetScopeRequest {
     const ROUTES: &[Route] = &[patch("/scopes/{label}")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let limit = self.max_volumes.map(|limit| limit.to_string()).unwrap_or_default();
         audited(format!("user scope set {}{}", self.label, option("max-volumes", &limit)))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.scopes.set(request.into_inner()).await)
     }
 }
 

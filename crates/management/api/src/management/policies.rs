@@ -12,7 +12,9 @@ impl Call for messages::ListPoliciesRequest {
     const ROLE: Role = Role::Viewer;
 
     async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
-        answer(Ok(messages::ListPoliciesResponse { policies: service.control.policies.policies() }))
+        let policies =
+            gemel_plan::policies::list(&service.control.core.state(), gemel_control::control::now_ms());
+        answer(Ok(messages::ListPoliciesResponse { policies }))
     }
 }
 
@@ -24,11 +26,7 @@ impl Call for messages::SetPolicyRequest {
     ];
     // Keeping fewer snapshots deletes data, and replication copies it to another site.
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
-
-    fn warnings(&self, state: &ControlState) -> Vec<Message> {
-        policy_warnings::changed_policy(state, self)
-    }
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     // JSON tells a protection of 0 from an omitted one, which the message's field cannot.
     fn complete(request: &mut serde_json::Value, _: &ControlState) {
@@ -83,26 +81,19 @@ impl Call for messages::SetPolicyRequest {
         ))
     }
 
-    fn is_one_step(&self) -> bool {
-        true
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.policies.set_policy(request.into_inner()).await)
+    async fn gather(&self, _: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        plan.input.time_zone = jiff::tz::TimeZone::system().iana_name().map(str::to_owned);
+        Ok(())
     }
 }
 
 impl Call for messages::RemovePolicyRequest {
     const ROUTES: &[Route] = &[delete("/policies/{name}")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("policy remove {}", self.name))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        done(service.control.policies.remove_policy(&request.into_inner().name).await)
     }
 }
 
@@ -112,12 +103,7 @@ impl Call for messages::AttachPolicyRequest {
         post("/policies/{name}/detach").shaped(Shape::Preset("detach")).named("detach_policy"),
     ];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
-
-    fn warnings(&self, state: &ControlState) -> Vec<Message> {
-        [policy_warnings::attached_policy(state, self), policy_warnings::detached_policy(state, self)]
-            .concat()
-    }
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     // Detaching ends protection.
     fn role(&self, _: &Actor) -> Role {
@@ -131,18 +117,18 @@ impl Call for messages::AttachPolicyRequest {
         audited(format!("policy {} {}{subjects}", if self.detach { "detach" } else { "attach" }, self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let name = request.get_ref().name.parse::<PolicyName>().map_err(invalid_name)?;
-        let is_replicated = |state: &ControlState| {
-            state.policies().get(&name).is_some_and(|policy| policy.rules.replication.is_some())
-        };
-        if role_of(&request) < Role::Administrator && service.control.core.look(is_replicated) {
+    fn authorize(&self, service: &ManagementService, caller: &Caller) -> Result<(), Status> {
+        let (name, state) =
+            (self.name.parse::<PolicyName>().map_err(invalid_name)?, service.control.core.state());
+        let is_replicated =
+            state.policies().get(&name).is_some_and(|policy| policy.rules.replication.is_some());
+        if caller.role < Role::Administrator && is_replicated {
             return Err(error::status(
                 Code::PermissionDenied,
                 message!("policy-needs-administrator", policy = name),
             ));
         }
-        answer(service.control.policies.attach_policy(request.into_inner()).await)
+        Ok(())
     }
 }
 

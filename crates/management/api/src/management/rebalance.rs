@@ -73,10 +73,14 @@ impl ManagementService {
         let one = |planned: messages::VolumeMove| async move {
             let request =
                 messages::MoveVolumeRequest { name: planned.volume.clone(), to: planned.to.clone() };
-            let reason = Some(message!("move-reason-rebalance"));
+            let automatic = async {
+                let planned =
+                    self.control.commits.carry_out(|plan| gemel_plan::Planner::plan(&request, plan)).await?;
+                self.control.volumes.hand_over(&planned, message!("move-reason-rebalance")).await
+            };
             let failure = match is_automatic {
-                true => self.control.volumes.move_volume(request, reason).await.err().map(status),
-                false => messages::MoveVolumeRequest::run(self, Request::new(request)).await.err(),
+                true => automatic.await.err().map(status),
+                false => messages::MoveVolumeRequest::run(self, Request::new(request.clone())).await.err(),
             };
             messages::VolumeMove {
                 error: failure.map(|status| status.message().to_owned()).unwrap_or_default(),

@@ -7,6 +7,7 @@ use gemel_cluster::state::{ControlState, Rejection};
 use gemel_control::control::checked_addresses;
 use gemel_node::own_addresses::expand_portals;
 use gemel_peer::settings::with_port;
+use gemel_plan::policies::warnings as policy_warnings;
 use gemel_replication::recovery::rehearsal::renamed_replica;
 use gemel_replication::{NewReplication, Settings};
 

@@ -212,11 +212,7 @@ impl Call for messages::RollBackSnapshotRequest {
 impl Call for messages::SetSnapshotScheduleRequest {
     const ROUTES: &[Route] = &[put("/volumes/{volume}/snapshot-schedule")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
-
-    fn warnings(&self, state: &ControlState) -> Vec<Message> {
-        policy_warnings::schedules(state, &self.volume)
-    }
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn complete(request: &mut serde_json::Value, state: &ControlState) {
         let record = request["volume"].as_str().and_then(|name| state.volume(&name.parse().ok()?));
@@ -248,21 +244,13 @@ impl Call for messages::SetSnapshotScheduleRequest {
         tenant.check_protection(self.schedule.is_some_and(|schedule| schedule.protect_seconds > 0))?;
         tenant.own(&self.volume)
     }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.retention.set_snapshot_schedule(request.into_inner()).await)
-    }
 }
 
 impl Call for messages::SetRetentionWindowRequest {
     const ROUTES: &[Route] = &[put("/volumes/{volume}/retention-window")];
     // Keeping fewer snapshots, or shortening the window, deletes data.
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
-
-    fn warnings(&self, state: &ControlState) -> Vec<Message> {
-        policy_warnings::window(state, &self.volume, self.seconds)
-    }
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("snapshot window {} {}s", self.volume, self.seconds.unwrap_or_default()))
@@ -271,10 +259,6 @@ impl Call for messages::SetRetentionWindowRequest {
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.check_automatic_snapshots(self.seconds > Some(0))?;
         tenant.own(&self.volume)
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.retention.set_retention_window(request.into_inner()).await)
     }
 }
 

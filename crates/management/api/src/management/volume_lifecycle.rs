@@ -80,7 +80,7 @@ impl ManagementService {
 impl Call for messages::UndeleteVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/undelete")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn labelling(&self) -> Option<Labelling<'_>> {
         Some(Labelling::Undelete(&self.name))
@@ -94,10 +94,6 @@ impl Call for messages::UndeleteVolumeRequest {
         let record = tenant.deleted_volume(&self.name)?;
         tenant.check_undeletion()?;
         Ok(Some(Need::Inherited(record.name.clone(), record.size_bytes, record.id)))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.volumes.undelete_volume(&request.into_inner().name).await)
     }
 }
 
@@ -129,7 +125,7 @@ impl Call for messages::CloneVolumeRequest {
     }
 
     fn warnings(&self, state: &gemel_cluster::state::ControlState) -> Vec<Message> {
-        policy_warnings::joined_groups(state, &self.name, &self.labels)
+        gemel_plan::policies::warnings::joined_groups(state, &self.name, &self.labels)
     }
 
     fn audit(&self) -> Option<String> {
@@ -176,7 +172,7 @@ impl Call for messages::CloneVolumeRequest {
 impl Call for messages::DetachCloneRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/detach")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume detach {}{}", self.name, flag(self.cancel, "cancel")))
@@ -188,9 +184,5 @@ impl Call for messages::DetachCloneRequest {
 
     fn job(&self) -> Option<(JobKind, &str)> {
         (!self.cancel).then_some((JobKind::Detach, &self.name))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.volumes.detach_clone(request.into_inner()).await)
     }
 }

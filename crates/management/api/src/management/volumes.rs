@@ -1,14 +1,13 @@
 //! The calls for volumes and clones.
 
 use super::*;
-use gemel_cluster::state::ControlState;
+use gemel_plan::volumes::settings::{properties_of, retires};
 use gemel_rpc::claims;
 
 impl Call for messages::CreateVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes")];
     const ROLE: Role = Role::Operator;
-    // With `if_not_exists`, it sets the properties of an existing volume.
-    const PURPOSE: Option<Purpose> = messages::SetVolumeRequest::PURPOSE;
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     // Shortening a retention window deletes data.
     fn role(&self, _: &Actor) -> Role {
@@ -17,10 +16,6 @@ impl Call for messages::CreateVolumeRequest {
 
     fn labelling(&self) -> Option<Labelling<'_>> {
         Some(Labelling::Empty(&self.name, &self.labels, self.if_not_exists))
-    }
-
-    fn warnings(&self, state: &ControlState) -> Vec<Message> {
-        messages::SetVolumeRequest { name: self.name.clone(), ..properties_of(self) }.warnings(state)
     }
 
     fn audit(&self) -> Option<String> {
@@ -42,29 +37,22 @@ impl Call for messages::CreateVolumeRequest {
         tenant.new_volume(&self.name, self.size_bytes, &mut self.labels, &mut self.if_not_exists)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let wanted = request.get_ref();
+    fn authorize(&self, service: &ManagementService, caller: &Caller) -> Result<(), Status> {
         // The settings apply to a volume that exists already.
-        let name = if wanted.if_not_exists { wanted.name.clone() } else { String::new() };
-        check_may_limit(
-            service,
-            role_of(&request),
-            &messages::SetVolumeRequest { name, ..properties_of(wanted) },
-        )?;
-        let create = async |message: Self| {
-            let peer = if message.reserved_bytes > 0 { service.other_pool().await } else { None };
-            service.control.volumes.create_volume(message, peer).await
-        };
-        let node = |message: &Self| match service.control.core.primary_of(&message.name) {
-            Some(primary) if message.if_not_exists && (message.local || message.mirrored == Some(false)) => {
-                Some(primary)
-            }
-            _ if message.local || message.mirrored == Some(false) => message.primary.parse().ok(),
-            _ => None,
-        };
-        let was_forwarded = is_forwarded(&request);
-        let created = service.route(request, node, create).await?;
-        if was_forwarded { Ok(created) } else { service.when_usable(created).await }
+        let name = if self.if_not_exists { self.name.clone() } else { String::new() };
+        check_may_limit(service, caller.role, &messages::SetVolumeRequest { name, ..properties_of(self) })
+    }
+
+    fn node(&self, service: &ManagementService) -> Option<NodeName> {
+        let known = service.control.core.primary_of(&self.name).filter(|_| self.if_not_exists);
+        known.or_else(|| self.primary.parse().ok()).filter(|_| self.local || self.mirrored == Some(false))
+    }
+
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        // The new volume's ID must differ from that of every volume in the pool.
+        service.control.inventory.reconcile().await?;
+        plan.read_state(service.control.core.state());
+        service.gather_pools(plan, self.reserved_bytes).await
     }
 }
 
@@ -152,15 +140,10 @@ fn check_limits(
     .try_for_each(|(present, wanted)| tenant.check_limit(present, wanted))
 }
 
-/// Whether these labels mark a volume's claim as deleted, which ends its scheduled snapshots.
-fn retires(labels: &std::collections::BTreeMap<String, String>) -> bool {
-    labels.get(claims::DELETED).is_some_and(|value| !value.is_empty())
-}
-
 impl Call for messages::SetVolumeRequest {
     const ROUTES: &[Route] = &[patch("/volumes/{name}"), put("/volumes/{name}").named("put_volume")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose { intends: &[Effect::Protection], ..Purpose::ASSIGNS });
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn role(&self, _: &Actor) -> Role {
         if self.retention_seconds.is_some() || retires(&self.labels) {
@@ -172,15 +155,6 @@ impl Call for messages::SetVolumeRequest {
 
     fn labelling(&self) -> Option<Labelling<'_>> {
         Some(Labelling::Set(&self.name, &self.labels))
-    }
-
-    fn warnings(&self, state: &ControlState) -> Vec<Message> {
-        [
-            policy_warnings::labels(state, &self.name, &self.labels),
-            policy_warnings::joined_groups(state, &self.name, &self.labels),
-            policy_warnings::window(state, &self.name, self.retention_seconds),
-        ]
-        .concat()
     }
 
     fn audit(&self) -> Option<String> {
@@ -203,21 +177,16 @@ impl Call for messages::SetVolumeRequest {
         }
     }
 
-    fn is_one_step(&self) -> bool {
-        self.size_bytes.is_none()
+    fn authorize(&self, service: &ManagementService, caller: &Caller) -> Result<(), Status> {
+        check_may_limit(service, caller.role, self)
     }
 
-    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<Self::Response> {
-        if retires(&request.get_ref().labels) {
-            // The driver of 1.1.0 asks to remove it. It stays for an undeletion.
-            request.get_mut().labels.remove(claims::POLICY);
-        }
-        check_may_limit(service, role_of(&request), request.get_ref())?;
-        let set = async |message: messages::SetVolumeRequest| {
-            let peer = if message.reserved_bytes.is_some() { service.other_pool().await } else { None };
-            service.control.volumes.set_volume(message, peer).await
-        };
-        service.on_primary(request, |message| &message.name, set).await
+    fn node(&self, service: &ManagementService) -> Option<NodeName> {
+        service.control.core.primary_of(&self.name)
+    }
+
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        service.gather_pools(plan, self.reserved_bytes.unwrap_or(0)).await
     }
 }
 
@@ -250,7 +219,7 @@ fn check_may_limit(
 impl Call for messages::ResizeVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/resize")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::to(&[Effect::Data]));
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn role(&self, _: &Actor) -> Role {
         if self.shrink { Role::Administrator } else { Self::ROLE }
@@ -272,21 +241,15 @@ impl Call for messages::ResizeVolumeRequest {
         tenant.sized(&self.name, self.size_bytes)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service
-            .on_primary(
-                request,
-                |message| &message.name,
-                |message| service.control.volumes.resize_volume(message),
-            )
-            .await
+    fn node(&self, service: &ManagementService) -> Option<NodeName> {
+        service.control.core.primary_of(&self.name)
     }
 }
 
 impl Call for messages::RenameVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/rename")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume rename {} {}", self.name, self.new_name))
@@ -297,21 +260,15 @@ impl Call for messages::RenameVolumeRequest {
         tenant.own(&self.name)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service
-            .on_primary(
-                request,
-                |message| &message.name,
-                |message| service.control.volumes.rename_volume(message),
-            )
-            .await
+    fn node(&self, service: &ManagementService) -> Option<NodeName> {
+        service.control.core.primary_of(&self.name)
     }
 }
 
 impl Call for messages::MoveVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/move")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume move {} --to {}", self.name, self.to))
@@ -321,21 +278,15 @@ impl Call for messages::MoveVolumeRequest {
         tenant.own(&self.name)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service
-            .on_primary(
-                request,
-                |message| &message.name,
-                |message| service.control.volumes.move_volume(message, None),
-            )
-            .await
+    fn node(&self, service: &ManagementService) -> Option<NodeName> {
+        service.control.core.primary_of(&self.name)
     }
 }
 
 impl Call for messages::SetVolumeHomeRequest {
     const ROUTES: &[Route] = &[put("/volumes/{name}/home")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!(
@@ -347,10 +298,6 @@ impl Call for messages::SetVolumeHomeRequest {
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.own(&self.name)
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.volumes.set_volume_home(request.into_inner()).await)
     }
 }
 
@@ -388,6 +335,16 @@ impl Call for messages::AdoptVolumesRequest {
 }
 
 impl ManagementService {
+    /// What a plan needs to check a reservation.
+    async fn gather_pools(&self, plan: &mut Plan, reserved_bytes: u64) -> Result<(), Refusal> {
+        if reserved_bytes > 0 {
+            plan.input.other_pool = self.other_pool().await;
+            plan.input.report = self.control.data_plane.report().await?;
+            plan.input.outlook = self.control.data_plane.outlook();
+        }
+        Ok(())
+    }
+
     /// Answers for a new volume once hosts can use it through both nodes.
     pub(super) async fn when_usable(&self, created: Response<messages::Volume>) -> Answer<messages::Volume> {
         let messages::Volume { name, id, primary, mirrored, .. } = created.get_ref();

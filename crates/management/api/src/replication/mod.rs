@@ -32,7 +32,7 @@ use gemel_rpc::intent;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{
     CloneVolumeRequest, CreateSnapshotGroupRequest, DeleteVolumeRequest, ListSnapshotsRequest,
-    MoveVolumeRequest, ResizeVolumeRequest,
+    MoveVolumeRequest,
 };
 use gemel_threads::spawn_local;
 
@@ -171,9 +171,10 @@ impl Site for NodeSite {
     }
 
     async fn grow(&self, id: VolumeId, size_bytes: u64) -> Result<(), Failure> {
+        let name = self.name(id)?;
         self.control
-            .volumes
-            .resize(ResizeVolumeRequest { name: self.name(id)?, size_bytes, ..Default::default() })
+            .commits
+            .carry_out(|plan| gemel_plan::volumes::resize(plan, &name, size_bytes, false))
             .await?;
         Ok(())
     }

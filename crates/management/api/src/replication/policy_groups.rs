@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::Policy;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_control::control::groups_of;
 use gemel_model::protection::{replication_wishes, strictest};
+use gemel_plan::policies::groups_of;
 use gemel_replication::PolicyGroup;
 
 /// Of several policies that replicate a volume, the first chooses the remote, and the strictest the schedule. The volume joins

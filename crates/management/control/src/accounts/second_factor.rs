@@ -60,7 +60,7 @@ impl Accounts {
             .filter(|_| present.is_none());
         self.use_code(&name, &present.or(offered.clone()).unwrap_or_default(), code).await?;
         self.inner.lock().throttle.refund(&keys);
-        self.control.users.set_second_factor(name.as_str(), offered).await?;
+        self.control.users.set_second_factor(&name, offered).await?;
         let factor = self.control.core.state().second_factor(&name).cloned();
         if let Some(kept) = self.inner.lock().sessions.get_mut(&session.key) {
             (kept.second_factor, kept.offered_secret) = (factor, None);

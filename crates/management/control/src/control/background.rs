@@ -75,13 +75,12 @@ impl Control {
         })
     }
 
-    /// The part of that which detaches clones, follows rollbacks, completes shrinks, and frees deleted origins.
+    /// The part of that which detaches clones, follows rollbacks, and frees deleted origins.
     pub(crate) async fn run_volume_work(&self) {
-        let (runner, mut started, mut finished) = (self.runner(), Default::default(), Default::default());
-        futures::future::join4(
+        let (runner, mut started) = (self.runner(), Default::default());
+        futures::future::join3(
             runner.run(Detaches(self)),
             runner.every(3.0, "save the cursors of rollbacks", || self.jobs.save_rollbacks()),
-            runner.every(0.5, "complete a shrink", async || self.volumes.finish_shrinks(&mut finished).await),
             runner.every(1.0, "free a deleted origin", async || {
                 self.volumes.free_kept_volumes(&mut started).await
             }),

@@ -109,7 +109,7 @@ impl DataPlane {
 
     /// Waits until the data plane has followed the control state as it is now, and hosts that have lost access can change
     /// nothing. It does not wait for the pool.
-    pub(super) async fn catch_up(&self) -> Result<(), Refusal> {
+    pub async fn catch_up(&self) -> Result<(), Refusal> {
         let state = self.core.state();
         let chap = self.secrets.chap_rules(&state);
         self.secrets.report_unreadable_secrets(&chap);

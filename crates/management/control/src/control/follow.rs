@@ -1,5 +1,5 @@
-//! Keeps a node of a pair in line with the control state, so that commands given to the other node take effect here
-//! too.
+//! Keeps a node in line with the control state, so that a commit takes effect here even if it was made on the other node, or
+//! its caller has left.
 //!
 //! Guarantees: every volume whose primary is this node is opened as soon as there is a quorum to begin its epoch;
 //! access rules and deletions take effect. A failure is retried, and reported only once.
@@ -29,13 +29,18 @@ struct FollowState {
 }
 
 impl Control {
-    /// Follows the control state until the quorum service ends, and publishes this node's portals. Returns at once on a
-    /// single node.
+    /// Follows the control state until the quorum service ends, and publishes this node's portals.
     pub async fn follow(self: Arc<Self>, mut portals: OwnPortals) {
         let Some(quorum) = self.core.quorum().cloned() else {
-            // The pool may have shown that a volume was undeleted or promoted. This fails only during a shutdown.
-            let _ = self.data_plane.catch_up().await;
-            return;
+            loop {
+                let (changed, change_lock) = (self.core.changed(), self.core.change_lock().await);
+                // This fails only during a shutdown.
+                if self.data_plane.catch_up().await.is_ok() {
+                    self.volumes.open_local_volumes().await;
+                }
+                drop(change_lock);
+                changed.await;
+            }
         };
         let mut states = quorum.watch();
         let mut statuses = quorum.watch_status();

@@ -21,7 +21,7 @@ use gemel_node::engine::Request;
 use gemel_rpc::management as messages;
 
 /// What this node's pool held when it was compared with the control state.
-pub(crate) struct PoolInventory {
+pub struct PoolInventory {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     found: Mutex<FoundVolumes>,
@@ -37,7 +37,7 @@ impl PoolInventory {
 
     /// Reports the pool to the cluster, if it has not been reported since startup or a volume in recovery is waiting
     /// for it.
-    pub(super) async fn reconcile(&self) -> Result<(), Refusal> {
+    pub async fn reconcile(&self) -> Result<(), Refusal> {
         super::gate::aside(self.report_if_due()).await
     }
 

@@ -7,11 +7,10 @@ use super::Refusal;
 use super::refusal::random_failed;
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::{ClusterName, NodeName};
-use gemel_cluster::quorum::ProposalError;
 use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
-use gemel_message::{Message, ToMessage};
-use gemel_node::state_directory::{StateDirectory, StateError};
+use gemel_message::Message;
+use gemel_node::state_directory::StateDirectory;
 use gemel_peer::quorum::QuorumHandle;
 
 /// Applies commands and makes them durable.
@@ -50,16 +49,6 @@ impl Machine {
         match self {
             Self::Local(_) => None,
             Self::Pair(quorum) => Some(quorum),
-        }
-    }
-}
-
-impl From<ProposalError> for Refusal {
-    fn from(error: ProposalError) -> Self {
-        match error {
-            ProposalError::Rejected(rejection) => rejection.into(),
-            ProposalError::Unknown => Self::Unknown(error.to_message()),
-            other => Self::Impossible(other.to_message()),
         }
     }
 }
@@ -173,12 +162,6 @@ fn with_sources(error: &dyn std::error::Error) -> Message {
         cause = source.source();
     }
     Message::plain(text)
-}
-
-impl From<StateError> for Refusal {
-    fn from(error: StateError) -> Self {
-        Self::Broken(error.to_message())
-    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 //! A service's plain mutexes exist because calls are tasks that may move between threads. None is held across a wait.
 
 mod background;
+mod commit;
 mod core;
 mod data_plane;
 pub(crate) mod disks;
@@ -40,10 +41,9 @@ mod volumes;
 use std::sync::Arc;
 use std::time::Instant;
 
+pub use self::commit::Review;
 pub use self::core::gate;
 pub use self::data_plane::CATCH_UP_TIMEOUT;
-pub use self::hosts::access::lun_choice;
-pub use self::hosts::luns::identity;
 pub use self::hosts::portals::{host_and_port, usable_portals};
 pub use self::imports::streams as images;
 pub use self::machine::{check_cluster, check_names};
@@ -51,19 +51,18 @@ pub use self::members::portals::OwnPortals;
 pub use self::monitor::Monitor;
 pub use self::monitor::checks::grade;
 pub use self::operation::stopping::StopProgress;
-pub use self::policies::groups_of;
-pub use self::policies::warnings as policy_warnings;
-pub use self::refusal::{Refusal, status};
+pub use self::refusal::{random_failed, status};
 pub use self::remotes::checked_addresses;
 pub use self::remotes::replicas::ServedVolume;
 pub use self::volumes::mirroring::OtherCopy;
-pub use self::volumes::properties::properties_of;
 pub use self::volumes::retained::retained_name;
 pub use gemel_model::conditions::next_loss::NextLoss;
 pub use gemel_model::conditions::quotas;
 pub use gemel_node::volume_spec::volume_spec;
+pub use gemel_plan::Refusal;
 pub use gemel_service::now_ms;
 
+use self::commit::Commits;
 use self::core::Core;
 use self::data_plane::DataPlane;
 use self::disks::Disks;
@@ -102,7 +101,8 @@ pub struct Control {
     secrets: Arc<Secrets>,
     pub data_plane: Arc<DataPlane>,
     pub members: Arc<Members>,
-    inventory: Arc<PoolInventory>,
+    pub inventory: Arc<PoolInventory>,
+    pub commits: Arc<Commits>,
     pub snapshots: Arc<Snapshots>,
     pub volumes: Arc<Volumes>,
     pub groups: Arc<Groups>,
@@ -155,22 +155,32 @@ impl Control {
         let secrets = Arc::new(Secrets::new(&core, config.pair.as_ref()));
         let data_plane = Arc::new(DataPlane::new(&core, &secrets, engine));
         let members = Arc::new(Members { core: core.clone() });
-        let users = Arc::new(Users::new(&core, &secrets));
         let recipients = Arc::new(Recipients { core: core.clone(), secrets: secrets.clone() });
-        let hosts = Arc::new(Hosts::new(&core, &data_plane, &secrets));
+        let hosts = Arc::new(Hosts::new(&core, &data_plane));
         let disks = Arc::new(Disks::new(&core, &data_plane));
         let verifications = Arc::new(Verifications::new(&core, &data_plane));
         let inventory = Arc::new(PoolInventory::new(&core, &data_plane));
         let snapshots = Arc::new(Snapshots::new(&core, &data_plane, clock, commands));
+        let commits = Arc::new(Commits {
+            core: core.clone(),
+            data_plane: data_plane.clone(),
+            secrets: secrets.clone(),
+            snapshots: snapshots.clone(),
+            has_floating_addresses: config.floating.is_some(),
+        });
+        let users = Arc::new(Users::new(&core, &secrets, &commits));
         let volumes = Arc::new(Volumes::new(
             &core,
             &data_plane,
             &hosts,
             &inventory,
             &snapshots,
+            &commits,
             activities.clone(),
-            config.floating.is_some(),
         ));
+        if core.quorum().is_none() {
+            volumes.open_with_pool();
+        }
         let groups = Arc::new(Groups {
             core: core.clone(),
             data_plane: data_plane.clone(),
@@ -239,6 +249,7 @@ impl Control {
             data_plane,
             members,
             inventory,
+            commits,
             snapshots,
             volumes,
             groups,

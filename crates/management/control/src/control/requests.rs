@@ -17,7 +17,7 @@ impl Control {
         match request {
             ControlRequest::PoolOpened(inventory, reply) => {
                 let reported = self.inventory.report_pool(inventory).await.map_err(text);
-                let _ = reply.send(reported.map(|()| self.core.volume_specs()));
+                let _ = reply.send(reported.map(|()| self.volumes.open_with_pool()));
             }
             ControlRequest::BeginEpochs(volumes, reply) => {
                 let _ = reply.send(self.begin_epochs(volumes).await.map_err(text));

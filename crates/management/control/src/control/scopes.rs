@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::core::{Core, clamp};
+use super::core::Core;
 use super::data_plane::DataPlane;
 use super::refusal::random_failed;
 use super::{Refusal, now_ms};
@@ -13,9 +13,7 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::scope::{Claim, Scope, ScopeCommand, Usage};
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
-use gemel_message::message;
 use gemel_rpc::intent;
-use gemel_rpc::management as messages;
 
 /// The space of the other node's local volumes.
 pub type PeerUsage = BTreeMap<VolumeId, Usage>;
@@ -30,8 +28,8 @@ pub enum Need {
     Again(VolumeName, u64),
     /// A quota that is not exceeded.
     Room,
-    /// These commands, applied together.
-    Commands(Vec<Command>),
+    /// That a new host or group belongs to the scope. This is a part of the call's plan.
+    Ownership(AllowedInitiator),
 }
 
 /// Provides what calls of scoped tokens need.
@@ -62,7 +60,7 @@ impl Scopes {
         peer: impl Future<Output = PeerUsage>,
     ) -> Result<Option<u64>, Refusal> {
         let (volume, size_bytes, origin) = match need {
-            Need::Commands(commands) => return self.core.apply_together(commands).await.map(|_| None),
+            Need::Ownership(_) => return Ok(None),
             _ if scope.quota_bytes.is_none() => return Ok(None),
             Need::Room => {
                 return Ok(scope.check_quota(self.used_bytes(scope, peer.await).await?).map(|()| None)?);
@@ -95,59 +93,6 @@ impl Scopes {
     /// Whether only the other node knows a volume's space.
     pub fn is_only_on_peer(&self, record: &VolumeRecord) -> bool {
         record.redundancy == Redundancy::Local && record.primary != self.core.node
-    }
-
-    /// The scopes of all tokens, by label.
-    pub fn list(&self) -> Vec<messages::TokenScope> {
-        let state = self.core.state();
-        let scopes = BTreeMap::from_iter(state.scopes().map(|scope| (scope.label(), scope)));
-        let shown = scopes.into_iter().map(|(label, scope)| {
-            let (count, limit) = state.scope_volumes(scope);
-            messages::TokenScope {
-                volume_count: clamp(count as u64),
-                max_volumes: clamp(limit as u64),
-                default_limit: state.volume_limit_of(&label).is_none(),
-                label,
-            }
-        });
-        shown.collect()
-    }
-
-    /// Sets how many volumes a scope may have.
-    pub async fn set(&self, request: messages::SetScopeRequest) -> Result<messages::TokenScope, Refusal> {
-        let find = || {
-            let found = self.list().into_iter().find(|scope| scope.label == request.label);
-            found.ok_or_else(|| {
-                Refusal::NotFound(message!("scope-not-found", scope = request.label.escape_debug()))
-            })
-        };
-        let label = find()?.label;
-        if let Some(limit) = request.max_volumes {
-            let limit = (limit > 0).then_some(limit);
-            self.core.change(Command::Scopes(ScopeCommand::LimitVolumes { label, limit })).await?;
-        }
-        find()
-    }
-
-    /// Follows up new CHAP credentials of a scope's host. The scope's own replace those of the host's initiators, which would
-    /// take precedence and which its driver does not know.
-    pub async fn follow_chap(&self, entry: &str, is_foreign: bool) -> Result<(), Refusal> {
-        let (entry, state): (AllowedInitiator, _) = (entry.parse()?, self.core.state());
-        if !matches!(entry, AllowedInitiator::Host(_)) || state.owner_of(&entry).is_none() {
-            return Ok(());
-        }
-        let members = state.members(&entry);
-        let replaced = state.chap_initiators().filter(|(name, _)| !is_foreign && members.contains(name));
-        let mut commands =
-            Vec::from_iter(replaced.map(|(name, _)| Command::ClearChap { initiator: name.clone() }));
-        if state.has_foreign_chap(&entry) != is_foreign {
-            commands.push(Command::Scopes(ScopeCommand::MarkChap { entry: entry.clone(), is_foreign }));
-        }
-        if !commands.is_empty() {
-            self.core.apply_together(commands).await?;
-            self.data_plane.catch_up().await?;
-        }
-        Ok(())
     }
 
     /// A volume on a node that does not respond counts as full.

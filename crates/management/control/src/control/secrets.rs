@@ -70,13 +70,8 @@ impl Secrets {
         message!("secrets-ca-key-missing", path = path.display())
     }
 
-    /// Applies a command that sets secrets, and seals them if the cluster supports it. The command is not checked
-    /// against one that the other node receives at the same time.
-    pub(super) async fn apply_secret(&self, command: Command) -> Result<Vec<Outcome>, Refusal> {
-        self.apply_secret_after(Vec::new(), command).await
-    }
-
-    /// Like [`Self::apply_secret`], in one batch with `first`, which has no secret.
+    /// Applies a command that sets secrets, sealed, in one batch with `first`, which has none. It is not checked against one that
+    /// the other node receives at the same time.
     pub(super) async fn apply_secret_after(
         &self,
         first: Vec<Command>,

@@ -20,6 +20,7 @@ use gemel_node::engine::{
 };
 use gemel_node::event_log::{self, EventWriter};
 use gemel_node::internal_requests::PoolOutlook;
+use gemel_plan::{Caller, Plan, Planner};
 use gemel_rpc::management::{self as messages, Health, VolumeState};
 use gemel_store_api::pool::TierPolicy;
 use gemel_volume::SnapshotError;
@@ -228,12 +229,17 @@ fn a_tier_policy_reaches_the_data_plane_even_without_a_fast_tier() {
     let policies = on_a_node(async |control| {
         let (name, tier) = ("data".to_owned(), "ssd".to_owned());
         let create = messages::CreateVolumeRequest { name, size_bytes: 1 << 30, tier, ..Default::default() };
-        let volume = control.volumes.create_volume(create, None).await.unwrap();
+        let id = control.commits.carry_out(|plan| create.plan(plan)).await.unwrap().id;
+        control.volumes.serve(id).await.unwrap();
+        let volume = control.volumes.volume_by_id(id).await.unwrap();
         assert_eq!(volume.tier, "fast");
         assert!(volume.tier_note.contains("no effect yet"), "{}", volume.tier_note);
-        let set = |tier: &str| {
+        let set = async |tier: &str| {
             let (name, tier) = ("data".to_owned(), tier.to_owned());
-            control.volumes.set_volume(messages::SetVolumeRequest { name, tier, ..Default::default() }, None)
+            let request = messages::SetVolumeRequest { name, tier, ..Default::default() };
+            control.commits.carry_out(|plan| request.plan(plan)).await?;
+            control.data_plane.catch_up().await?;
+            control.volumes.volume_by_id(id).await
         };
         assert_eq!(set("").await.unwrap().tier, "fast");
         assert!(matches!(set("tape").await, Err(Refusal::Invalid(_))));
@@ -263,15 +269,43 @@ fn a_new_volume_is_opened_although_its_caller_has_left() {
     let (control, mut requests, _writer, runtime) = node(place.path());
     let create =
         messages::CreateVolumeRequest { name: "data".to_owned(), size_bytes: 1 << 30, ..Default::default() };
-    runtime.block_on(control.inventory.report_pool(empty_pool())).unwrap();
-    let leave_at_first_wait = requests.recv();
-    runtime.block_on(futures::future::select(
-        Box::pin(control.volumes.create_volume(create, None)),
-        Box::pin(leave_at_first_wait),
-    ));
-    assert!(control.core.primary_of("data").is_some());
-    let mut queued = std::iter::from_fn(|| requests.try_recv().ok());
-    assert!(queued.any(|request| matches!(request, Request::OpenVolume(..))));
+    runtime.block_on(control.commits.carry_out(|plan| create.plan(plan))).unwrap();
+    let data_plane = async {
+        loop {
+            match requests.recv().await.unwrap() {
+                Request::CatchUp(.., reply) => drop(reply.send(Ok(()))),
+                Request::OpenVolume(spec, _) => break spec.name,
+                _ => {}
+            }
+        }
+    };
+    let portals = OwnPortals::new(&control.config);
+    runtime.block_on(async {
+        tokio::select! {
+            name = data_plane => assert_eq!(name, "data"),
+            () = Arc::new(control).follow(portals) => panic!("it no longer follows"),
+        }
+    });
+}
+
+#[test]
+fn a_plan_is_made_again_if_the_configuration_has_changed_meanwhile() {
+    on_a_node(async |control| {
+        let attempts = &std::cell::Cell::new(0);
+        let create = |mut plan: Plan| async move {
+            if attempts.replace(attempts.get() + 1) == 0 {
+                control.core.apply(vec![create_data()]).await.unwrap();
+            }
+            // The same command would be accepted in either state.
+            let name = format!("after-{}", plan.state().volumes().count());
+            let request = messages::CreateVolumeRequest { name, size_bytes: 1 << 30, ..Default::default() };
+            let outcome = request.plan(&mut plan);
+            (plan, outcome)
+        };
+        control.commits.run(&Caller::NODE, None, create).await.unwrap();
+        let names = Vec::from_iter(control.core.state().volumes().map(|record| record.name.to_string()));
+        assert_eq!((attempts.get(), names), (2, vec!["data".to_owned(), "after-1".to_owned()]));
+    });
 }
 
 /// The other node may have adopted it, from an older copy with less data.

@@ -1,4 +1,4 @@
-//! Applies the control state to the volumes of this node, local or mirrored: names, limits, quotas, tier policies, compression, labels,
+//! Applies the control state to the volumes of this node, local or mirrored: names, sizes, limits, quotas, tier policies, compression, labels,
 //! access, and which volumes are deleted. A new setting of a volume is applied here and nowhere else.
 //!
 //! In a pair the states come from the quorum. The control thread also passes the state after a command, to know that the
@@ -6,7 +6,7 @@
 //!
 //! Guarantees: an older state never replaces a newer one. A label that could not be stored is tried again with the next.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -32,11 +32,14 @@ use gemel_volume::Volume;
 /// Follows the control state.
 pub(super) struct Follower {
     pub(super) node: NodeName,
-    volumes: Rc<Volumes>,
+    pub(super) volumes: Rc<Volumes>,
     newest: RefCell<Option<Arc<ControlState>>>,
     applied: RefCell<BTreeMap<VolumeId, Applied>>,
     /// The labels that may not be on stable media yet.
     pending_labels: RefCell<BTreeMap<VolumeId, (VolumeLabel, VolumeSettings)>>,
+    /// The volumes that may not have their size yet.
+    pub(super) unfitted: RefCell<BTreeSet<VolumeId>>,
+    pub(super) is_fitting: Cell<bool>,
     access: AccessFollower,
     /// Applies a change of the access rules to the sessions.
     pub(super) enforce: OnceCell<Box<dyn Fn(AccessChange)>>,
@@ -53,9 +56,19 @@ struct Applied {
 
 impl Follower {
     pub(super) fn new(node: NodeName, volumes: Rc<Volumes>) -> Rc<Self> {
-        let (newest, applied, pending_labels, enforce) = Default::default();
+        let (newest, applied, pending_labels, unfitted, is_fitting, enforce) = Default::default();
         let access = AccessFollower::new(node.clone(), volumes.access().clone());
-        Rc::new(Self { node, volumes, newest, applied, pending_labels, access, enforce })
+        Rc::new(Self {
+            node,
+            volumes,
+            newest,
+            applied,
+            pending_labels,
+            unfitted,
+            is_fitting,
+            access,
+            enforce,
+        })
     }
 
     /// Applies `state`, unless it or a newer one was passed before. Labels are stored in the background.
@@ -102,8 +115,11 @@ impl Follower {
         if has_new_labels {
             let (follower, pending) =
                 (self.clone(), Vec::from_iter(self.pending_labels.borrow().keys().copied()));
-            gemel_threads::spawn_local(async move { follower.store_labels(&pending).await });
+            gemel_threads::spawn_local(async move {
+                join_all(pending.into_iter().map(|id| follower.store_label(id))).await;
+            });
         }
+        self.fit_in_background();
     }
 
     fn follow_compression(&self, state: &ControlState) {
@@ -151,19 +167,21 @@ impl Follower {
         volume.allow_marker_renewal((volume.size_bytes() / 64).clamp(2 << 20, 1 << 30) / BLOCK_SIZE as u64);
     }
 
-    /// Stores the labels of these volumes, if they are pending.
-    pub(super) async fn store_labels(&self, volumes: &[VolumeId]) -> Result<(), EngineError> {
-        join_all(volumes.iter().map(|id| self.store_label(*id))).await.into_iter().collect()
+    /// Waits until these volumes have their labels and sizes.
+    pub(super) async fn settle(&self, volumes: &[VolumeId]) -> Result<(), EngineError> {
+        join_all(volumes.iter().map(|id| self.fit(*id))).await.into_iter().try_for_each(|done| done.map(drop))
     }
 
-    async fn store_label(&self, id: VolumeId) -> Result<(), EngineError> {
-        let Some(label) = self.pending_labels.borrow().get(&id).cloned() else { return Ok(()) };
-        self.volumes.pool().set_settings(id, label.0.clone(), label.1.clone()).await?;
-        let mut pending = self.pending_labels.borrow_mut();
-        if pending.get(&id) == Some(&label) {
-            pending.remove(&id);
+    /// Returns when the pool has the volume's newest label.
+    pub(super) async fn store_label(&self, id: VolumeId) -> Result<(), EngineError> {
+        loop {
+            let Some(label) = self.pending_labels.borrow().get(&id).cloned() else { return Ok(()) };
+            self.volumes.pool().set_settings(id, label.0.clone(), label.1.clone()).await?;
+            let mut pending = self.pending_labels.borrow_mut();
+            if pending.get(&id) == Some(&label) {
+                pending.remove(&id);
+            }
         }
-        Ok(())
     }
 
     /// Returns whether the volume has a new label or new settings.
@@ -179,6 +197,10 @@ impl Follower {
                 && before.quota_bytes == quota_bytes
         }) {
             return false;
+        }
+        let shape = |record: &VolumeRecord| (record.size_bytes, record.epoch, record.revision);
+        if record.primary == self.node && before.is_none_or(|before| shape(&before.record) != shape(record)) {
+            self.unfitted.borrow_mut().insert(record.id);
         }
         let spec = volume_spec(state, record);
         self.volumes.configure(&spec);

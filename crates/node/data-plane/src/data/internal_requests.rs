@@ -20,7 +20,7 @@ impl DataThread {
             Request::Follow(state, labelled, reply) => {
                 let follower = self.follower.clone();
                 follower.follow(&state);
-                self.spawn_request(reply, async move { follower.store_labels(&labelled).await });
+                self.spawn_request(reply, async move { follower.settle(&labelled).await });
             }
             Request::CatchUp(state, chap, reply) => {
                 self.follower.follow(&state);

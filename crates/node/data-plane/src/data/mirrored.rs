@@ -278,6 +278,8 @@ impl Mirrored {
                 } else if is_new {
                     partial_since.get_or_insert(now);
                 }
+                // No volume may be opened from a newer state than the follower's, which would give it an older size.
+                self.follower.follow(&state);
                 is_quiet &= self.take_state(&state, &changed).await;
                 taken = Some(state.clone());
             }

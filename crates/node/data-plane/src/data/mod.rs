@@ -36,6 +36,7 @@ mod replica_records;
 pub mod reservations;
 pub mod runtime;
 pub(crate) mod scrubber;
+mod sizes;
 mod snapshot_space;
 mod snapshots;
 mod thread_times;
@@ -524,9 +525,8 @@ impl DataThread {
                     answer(reply, opened);
                 }
                 Request::PrepareGrowth(id, size, reply) => {
-                    answer(reply, self.volumes.prepare_growth(id, size).await);
+                    answer(reply, self.follower.prepare_growth(id, size).await);
                 }
-                Request::ResizeVolume(id, size, reply) => answer(reply, self.volumes.resize(id, size).await),
                 Request::DeleteVolume(id, reply) => {
                     self.server.end_sessions_of(id).await;
                     self.volumes.close(id).await;

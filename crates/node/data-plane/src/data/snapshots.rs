@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::DataThread;
 use super::replica_records::recorded_coverage;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
 use gemel_mirror::Coverage;
 use gemel_node::engine::{EngineError, InheritedCopy, VolumeSnapshot, WindowSpace};
 use gemel_pair::ServedStore;
@@ -49,8 +48,8 @@ impl DataThread {
         {
             return Ok(());
         }
-        let freed = tokio::time::timeout(SNAPSHOT_TIMEOUT, self.volumes.prepare_growth(id, MAX_VOLUME_BYTES));
-        freed.await.map_err(|_| SnapshotError::TimedOut)?
+        let freed = tokio::time::timeout(SNAPSHOT_TIMEOUT, self.follower.fit(id));
+        freed.await.map_err(|_| SnapshotError::TimedOut)?.map(drop)
     }
 
     /// Drops a snapshot, unless it is protected.

@@ -17,7 +17,7 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::ControlState;
-use gemel_message::{Message, ToMessage, message};
+use gemel_message::{Message, message};
 use gemel_mirror::Coverage;
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::{EngineError, VolumeReport, VolumeSpec};
@@ -324,22 +324,6 @@ impl Volumes {
             Ok(false) => Err(EngineError::NotServedHere(served.name())),
             Err(error) => Err(EngineError::Failed(Message::plain(format!("{error}: {}", error.0)))),
         }
-    }
-
-    /// Ensures that the added space reads as zeros, whichever node opens the volume with the larger size.
-    pub(crate) async fn prepare_growth(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
-        let device = self.get(id).and_then(|served| served.unit.device());
-        let device = device.ok_or(EngineError::NoSuchVolume(id))?;
-        device.prepare_growth(size_bytes).await.map_err(|error| EngineError::Failed(error.to_message()))
-    }
-
-    /// Resizes a volume in use and notifies its initiators.
-    pub async fn resize(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
-        let served = self.get(id).ok_or(EngineError::NoSuchVolume(id))?;
-        let device = served.unit.device().ok_or(EngineError::NoSuchVolume(id))?;
-        let result = device.resize(size_bytes).await;
-        served.unit.capacity_changed();
-        result.map_err(|error| EngineError::Failed(error.to_message()))
     }
 
     /// Stops serving a volume after its I/O has drained. The caller ends its sessions.

@@ -28,7 +28,7 @@ const LAYERS: &[&[&str]] = &[
     &["mirror-stream", "witness", "image", "csi", "load", "fuzzing"],
     &["node", "site", "harness"],
     &["model"],
-    &["alerts", "cluster-sim"],
+    &["alerts", "plan", "cluster-sim"],
     &["data-plane", "control", "cli"],
     &["api"],
     &["console", "rescue"],

@@ -24,6 +24,7 @@ use gemel_message::{Message, message};
 use gemel_model::facts::Facts;
 use gemel_model::impact::{Change, Consequence, Purpose, Verdict};
 use gemel_node::volume_names::list;
+use gemel_plan::silent_nodes;
 use gemel_rpc::intent;
 use gemel_rpc::management::Impact;
 use gemel_rpc::text::plan;
@@ -260,12 +261,7 @@ impl Core {
         facts.state = self.state();
         facts.grant_claims_except(&self.node);
         if is_dry_run {
-            let earlier = intent::claims();
-            facts.grant(
-                serde_json::Deserializer::from_slice(&earlier)
-                    .into_iter()
-                    .map_while(|change| Change::claim(&change.ok()?)),
-            );
+            facts.grant(gemel_plan::decode_claims(&intent::claims()));
         }
         let consequences = match facts.impact(change) {
             // This node's copy of the state may be behind. The quorum decides.
@@ -318,14 +314,8 @@ pub(crate) fn scope() -> Option<Scope> {
 }
 
 /// Runs housekeeping that the node would do without the call. It is not judged, and no dry run ends in it.
-pub(crate) fn aside<F: Future>(work: F) -> impl Future<Output = F::Output> {
+pub fn aside<F: Future>(work: F) -> impl Future<Output = F::Output> {
     intent::aside(CURRENT.scope(None, work))
-}
-
-/// What a prediction from these facts leaves out.
-pub fn silent_nodes(facts: &Facts) -> impl Iterator<Item = Message> {
-    let silent = facts.nodes.iter().filter(|(_, node)| node.pool.is_none());
-    silent.map(|(node, _)| message!("impact-node-silent", node))
 }
 
 fn accepts_loss() -> bool {

@@ -28,6 +28,8 @@ use gemel_node::remembered::Remembered;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::volume_spec::volume_spec;
 use gemel_peer::quorum::{PeerStatus, QuorumHandle};
+use gemel_plan::volumes::{check_not_replica, check_writable};
+pub(super) use gemel_plan::{changed, clamp, volumes::has_copy};
 
 /// The control state, and what every change of it needs.
 pub struct Core {
@@ -176,16 +178,6 @@ impl Core {
         Ok(changed(&self.apply(vec![command]).await?))
     }
 
-    /// The same for a command that removes something. A dry run goes on if that is not there, to be refused like the call.
-    pub(super) async fn remove(&self, command: Command) -> Result<bool, Refusal> {
-        Ok(!self.foresees_no_change(&command) && self.change(command).await?)
-    }
-
-    pub(super) fn foresees_no_change(&self, command: &Command) -> bool {
-        gemel_rpc::intent::is_dry_run()
-            && applied(&self.state(), vec![command.clone()]).is_ok_and(|(_, outcomes)| !changed(&outcomes))
-    }
-
     /// Applies all of `commands` or none. Returns whether anything has changed.
     pub(super) async fn apply_together(&self, commands: Vec<Command>) -> Result<bool, Refusal> {
         let commands = if commands.len() > 1 { vec![Command::Batch(commands)] } else { commands };
@@ -287,23 +279,12 @@ impl Core {
 
     /// Refuses if only replication may change the volume.
     pub(super) fn check_not_replica(&self, volume: &VolumeName) -> Result<(), Refusal> {
-        match self.look(|state| state.volume(volume).is_some_and(|record| state.is_replica(record.id))) {
-            true => Err(Refusal::Impossible(message!("volume-is-replica", volume))),
-            false => Ok(()),
-        }
+        self.look(|state| state.volume(volume).map_or(Ok(()), |record| check_not_replica(state, record)))
     }
 
     /// Refuses to change the contents of a replica, or of a volume that is leaving.
     pub(super) fn check_writable(&self, volume: &VolumeName) -> Result<(), Refusal> {
-        if self.look(|state| state.volume(volume).is_some_and(|record| record.is_snapshot_export)) {
-            return Err(Refusal::Impossible(message!("snapshot-export-not-writable", volume)));
-        }
-        match self
-            .look(|state| state.volume(volume).is_some_and(|record| state.is_closed_by_switch(record.id)))
-        {
-            true => Err(Refusal::Impossible(message!("volume-closed-by-switch", volume))),
-            false => self.check_not_replica(volume),
-        }
+        self.look(|state| state.volume(volume).map_or(Ok(()), |record| check_writable(state, record)))
     }
 
     /// The given snapshot or, in place of a replica's current contents, the recovery point that it shows.
@@ -398,23 +379,6 @@ pub(super) fn find<'a>(report: &'a EngineReport, disk: &str) -> Result<&'a DiskR
 /// The mirrored volumes whose data hosts can read.
 pub(super) fn mirrored(state: &ControlState) -> impl Iterator<Item = &VolumeRecord> {
     state.volumes_in_use().filter(|record| record.redundancy == Redundancy::Mirrored)
-}
-
-/// Whether a node stores the volume.
-pub(super) fn has_copy(record: &VolumeRecord, node: &NodeName) -> bool {
-    record.redundancy == Redundancy::Mirrored || record.primary == *node
-}
-
-/// Whether idempotent commands changed anything.
-pub(super) fn changed(outcomes: &[Outcome]) -> bool {
-    outcomes
-        .iter()
-        .any(|outcome| !matches!(outcome, Outcome::Unchanged | Outcome::OpenToEveryone { is_new: false }))
-}
-
-/// A count for a 32-bit field of a protocol message.
-pub(super) fn clamp(count: u64) -> u32 {
-    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 const MAX_ENDINGS: usize = 1024;

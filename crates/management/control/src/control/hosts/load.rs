@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::Hosts;
-use super::names::host_name;
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_message::message;
 use gemel_node::engine::Request;
 use gemel_node::sessions::{IoCounts, LoadReport};
+use gemel_plan::hosts::names::host_name;
 use gemel_rpc::management::{GetLoadRequest, IoLoad, Load};
 
 /// The samples, oldest first.

@@ -1,17 +1,15 @@
-//! What a named host needs to connect its own disks, and its confirmation that it has removed one.
-
-use std::collections::BTreeSet;
+//! What a named host needs to connect its own disks.
 
 use super::Hosts;
-use super::names::{host_name, no_such_host};
 use super::portals::{own_portals, usable_portals};
 use crate::control::Refusal;
 use crate::control::core::{clamp, has_copy};
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::access::AllowedInitiator;
-use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{Command, ControlState};
 use gemel_node::own_addresses::expand_portals;
+use gemel_plan::hosts::names::{host_name, no_such_host};
+use gemel_plan::volumes::identity;
 use gemel_rpc::management as messages;
 
 impl Hosts {
@@ -44,13 +42,6 @@ impl Hosts {
             sessions: clamp(sessions as u64),
             portals: self.portals(&state, is_nvme).await?,
         })
-    }
-
-    /// Frees retired numbers of a host.
-    pub async fn release_luns(&self, request: messages::ReleaseLunsRequest) -> Result<(), Refusal> {
-        let owner = AllowedInitiator::Host(host_name(&request.name)?);
-        let luns: BTreeSet<u16> = request.luns.iter().filter_map(|lun| u16::try_from(*lun).ok()).collect();
-        self.core.change(Command::Hosts(HostCommand::ReleaseRetired { owner, luns })).await.map(drop)
     }
 
     fn lun(&self, state: &ControlState, record: &VolumeRecord) -> messages::Lun {
@@ -99,12 +90,4 @@ impl Hosts {
         }
         Ok(portals)
     }
-}
-
-/// The fields of a volume's message by which hosts know it.
-pub fn identity(state: &ControlState, record: &VolumeRecord) -> messages::Volume {
-    let digits = hex::encode(gemel_scsi::identity::naa(state.volume_uuid(record).0));
-    // Multipath prefixes the designator's type, which is 3 for NAA.
-    let (wwid, naa) = (format!("3{digits}"), format!("naa.{digits}"));
-    messages::Volume { target: state.target_of(record), wwid, naa, ..messages::Volume::default() }
 }

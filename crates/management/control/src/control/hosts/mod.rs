@@ -4,16 +4,11 @@
 //! through one node only is first a notice, because hosts log in to their paths one after the other and need time to
 //! return to a restarted node. It becomes a warning if that lasts.
 
-pub(super) mod access;
-pub(super) mod duplicates;
 mod key_change;
 mod load;
-pub(super) mod luns;
-mod names;
+mod luns;
 pub(super) mod portals;
 mod reach;
-mod reservations;
-mod widening;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,13 +18,11 @@ use self::reach::Reach;
 use super::Refusal;
 use super::core::Core;
 use super::data_plane::DataPlane;
-use super::secrets::Secrets;
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{HostName, NodeName};
-use gemel_cluster::state::access::AllowedInitiator;
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
-use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, message};
 use gemel_model::conditions::MAX_HOST_ALERTS;
 use gemel_model::conditions::troubles::Trouble;
@@ -39,11 +32,10 @@ use gemel_node::sessions::{SessionReport, SessionsReport, Validity};
 use gemel_node::volume_names::list;
 use gemel_rpc::management::{self as messages, GetSessionsResponse, HostPath};
 
-/// The hosts: their access, sessions, load and reservations.
+/// The hosts' sessions and load.
 pub struct Hosts {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
-    secrets: Arc<Secrets>,
     known_hosts: Mutex<KnownHosts>,
     /// The other node's sessions, counted by the volumes that they reach.
     other_counts: Mutex<BTreeMap<VolumeId, u64>>,
@@ -73,11 +65,10 @@ pub(super) struct KnownHosts {
 }
 
 impl Hosts {
-    pub(super) fn new(core: &Arc<Core>, data_plane: &Arc<DataPlane>, secrets: &Arc<Secrets>) -> Self {
+    pub(super) fn new(core: &Arc<Core>, data_plane: &Arc<DataPlane>) -> Self {
         Self {
             core: core.clone(),
             data_plane: data_plane.clone(),
-            secrets: secrets.clone(),
             known_hosts: Mutex::default(),
             other_counts: Mutex::default(),
             load_history: Mutex::default(),
@@ -181,6 +172,17 @@ impl Hosts {
         })
     }
 
+    /// Removes all reservations and registrations of a volume that this node serves.
+    pub async fn clear_reservations(&self, id: VolumeId, volume: String) -> Result<(), Refusal> {
+        self.data_plane.ask(|reply| Request::ClearReservations(id, reply)).await?;
+        self.core.events.log_info(
+            "reservations-cleared",
+            message!("reservations-cleared", volume),
+            &[("volume", volume)],
+        );
+        Ok(())
+    }
+
     /// The sessions of both nodes, for the model.
     pub(super) fn session_facts(&self, state: &ControlState) -> Vec<Session> {
         let known = self.known_hosts.lock();
@@ -193,21 +195,6 @@ impl Hosts {
             Some(Session { initiator: path.initiator.clone(), node, is_floating, target })
         };
         known.paths().filter_map(session).collect()
-    }
-
-    /// Turns the alert about a host that reaches only one node off or on.
-    pub async fn acknowledge_host(&self, request: messages::AcknowledgeHostRequest) -> Result<(), Refusal> {
-        let host: AllowedInitiator = request.initiator.parse()?;
-        let _change_lock = self.core.change_lock().await;
-        let command = Command::AcceptSinglePath { host: host.clone(), is_accepted: !request.undo };
-        if self.core.change(command).await? {
-            let message = match request.undo {
-                true => message!("single-path-alert-on", host),
-                false => message!("single-path-alert-off", host),
-            };
-            self.core.events.log_info("host-acknowledged", message, &[("initiator", host.to_string())]);
-        }
-        Ok(())
     }
 
     /// The hosts that depend on one node, that a limit has turned away, or that use former credentials.

@@ -304,28 +304,4 @@ impl SiteVolume for ServedVolume {
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
-        let kind = match refusal {
-            Refusal::Invalid(_) => FailureKind::Invalid,
-            Refusal::NotFound(_) => FailureKind::NotFound,
-            Refusal::Stale(_) => FailureKind::Stale,
-            Refusal::Elsewhere(_) | Refusal::Unknown(_) | Refusal::Silent(_) => FailureKind::Elsewhere,
-            Refusal::Exists(_) | Refusal::Impossible(_) | Refusal::Broken(_) => FailureKind::Refused,
-        };
-        kind.because(refusal.to_message())
-    }
-}
-
-impl From<Failure> for Refusal {
-    fn from(Failure { kind, message }: Failure) -> Self {
-        match kind {
-            FailureKind::Invalid => Self::Invalid(message),
-            FailureKind::NotFound => Self::NotFound(message),
-            FailureKind::Stale | FailureKind::Elsewhere => Self::Elsewhere(message),
-            _ => Self::Impossible(message),
-        }
-    }
-}
-
 const CRITICAL_QUOTA_PERCENT: u8 = 97;

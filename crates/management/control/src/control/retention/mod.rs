@@ -26,12 +26,10 @@ use super::imports::Imports;
 use super::retention::window::{Due, MAX_RESYNC_POINTS, MIN_POINTS, Progress, Relief, WindowUsage};
 use super::snapshots::{Snapshots, refusal};
 use super::volumes::Volumes;
-use super::volumes::properties::describe_window;
 use gemel_base::clocks::Clocks;
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::Command;
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, ToMessage, message};
@@ -99,24 +97,6 @@ impl Retention {
             window_faults: Mutex::default(),
             shortened: core.remembered("shortened-windows.json"),
         }
-    }
-
-    /// Sets the length of a volume's retention window.
-    pub async fn set_retention_window(
-        &self,
-        request: messages::SetRetentionWindowRequest,
-    ) -> Result<messages::Volume, Refusal> {
-        let volume: VolumeName = request.volume.parse()?;
-        let seconds =
-            request.seconds.ok_or_else(|| Refusal::Invalid(message!("retention-seconds-required")))?;
-        let seconds = RetentionSeconds::new(u32::try_from(seconds).unwrap_or(u32::MAX));
-        let _change_lock = self.core.change_lock().await;
-        let command = Command::SetRetentionWindow { volume: volume.clone(), seconds };
-        if self.core.change(command).await? {
-            let message = describe_window(&volume, seconds);
-            self.core.events.log_info("retention-window", message, &[("volume", volume.to_string())]);
-        }
-        self.volumes.volume(volume.as_str()).await
     }
 
     /// Maintains the retention windows of the volumes that this node serves, until the task is cancelled.

@@ -1,4 +1,4 @@
-//! Snapshot schedules: set by administrators and run by each volume's primary. [`gemel_cluster::rotation`] decides
+//! Snapshot schedules: run by each volume's primary. [`gemel_cluster::rotation`] decides
 //! which snapshots are due and which have expired.
 
 use std::collections::BTreeMap;
@@ -14,12 +14,11 @@ use gemel_base::clocks::{Clocks, ExpiryCutoff};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::ListedSnapshot;
-use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule, SnapshotSchedules};
+use gemel_cluster::state::schedule::{SnapshotSchedule, SnapshotSchedules};
 use gemel_jobs::schedule::{ScheduledVolume, follow};
 use gemel_message::{Message, message};
 use gemel_model::conditions::troubles::Trouble;
-use gemel_rpc::management as messages;
-use gemel_rpc::time::{show_full_duration, show_interval, show_seconds};
+use gemel_rpc::time::{show_interval, show_seconds};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// A volume that this node serves, and its schedules.
@@ -49,53 +48,6 @@ impl ScheduleState {
 }
 
 impl Retention {
-    /// Sets or removes a snapshot schedule.
-    pub async fn set_snapshot_schedule(
-        &self,
-        request: messages::SetSnapshotScheduleRequest,
-    ) -> Result<messages::Volume, Refusal> {
-        let volume: VolumeName = request.volume.parse()?;
-        let change = match (request.schedule, request.every_seconds) {
-            (Some(schedule), 0) => ScheduleChange::Set(SnapshotSchedule {
-                every_seconds: schedule.every_seconds,
-                keep: schedule.keep,
-                protect_seconds: schedule.protect_seconds,
-            }),
-            (Some(_), _) => return Err(Refusal::Invalid(message!("schedule-request-ambiguous"))),
-            (None, 0) => ScheduleChange::EndAll,
-            (None, every_seconds) => ScheduleChange::End(every_seconds),
-        };
-        let _change_lock = self.core.change_lock().await;
-        if let ScheduleChange::End(every_seconds) = change {
-            self.check_has_schedule(&volume, every_seconds)?;
-        }
-        if let ScheduleChange::Set(_) = change {
-            self.core.check_not_replica(&volume)?;
-        }
-        let command = change.command(volume.clone());
-        if self.core.change(command).await? {
-            let message = describe_change(&volume, change);
-            self.core.events.log_info("snapshot-schedule", message, &[("volume", volume.to_string())]);
-        }
-        self.volumes.volume(volume.as_str()).await
-    }
-
-    fn check_has_schedule(&self, volume: &VolumeName, every_seconds: u64) -> Result<(), Refusal> {
-        let has_it = self.core.look(|state| {
-            // If the volume does not exist, the command itself is rejected.
-            let record = state.volume(volume);
-            record.is_none_or(|record| record.snapshot_schedules.every(every_seconds).is_some())
-        });
-        if has_it {
-            return Ok(());
-        }
-        Err(Refusal::NotFound(message!(
-            "schedule-not-found",
-            volume,
-            interval = show_full_duration(every_seconds)
-        )))
-    }
-
     /// Takes the scheduled snapshots of the volumes that this node serves, until the task is cancelled.
     pub(crate) async fn keep_schedules(&self) {
         let mut all: BTreeMap<VolumeId, ScheduleState> = BTreeMap::new();
@@ -221,29 +173,6 @@ impl ScheduledVolume for Served<'_> {
 
     async fn expire(&self, expired: Vec<&ListedSnapshot>) -> Result<(), Refusal> {
         self.snapshots.drop_expired(self.id, self.volume, expired).await
-    }
-}
-
-/// The event message for a change of a volume's schedules.
-fn describe_change(volume: &VolumeName, change: ScheduleChange) -> Message {
-    match change {
-        ScheduleChange::Set(SnapshotSchedule { every_seconds, keep, protect_seconds }) => {
-            let interval = show_full_duration(every_seconds);
-            match protect_seconds {
-                0 => message!("schedule-set", volume, interval, keep),
-                seconds => message!(
-                    "schedule-set-with-protection",
-                    volume,
-                    interval,
-                    keep,
-                    protection = show_full_duration(seconds)
-                ),
-            }
-        }
-        ScheduleChange::End(every_seconds) => {
-            message!("schedule-removed", volume, interval = show_full_duration(every_seconds))
-        }
-        ScheduleChange::EndAll => message!("schedules-all-removed", volume),
     }
 }
 

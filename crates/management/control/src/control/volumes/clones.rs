@@ -8,6 +8,7 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::volume::Redundancy;
 use gemel_cluster::state::{Command, Rejection};
 use gemel_message::message;
+use gemel_plan::volumes::resize;
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show as show_size;
 
@@ -15,16 +16,7 @@ impl Volumes {
     /// Clones a volume that this node serves, or one of its snapshots.
     pub async fn clone_volume(
         &self,
-        request: messages::CloneVolumeRequest,
-    ) -> Result<messages::Volume, Refusal> {
-        self.clone_as(request, false).await
-    }
-
-    /// The same, or the clone that exports a snapshot.
-    pub(super) async fn clone_as(
-        &self,
         mut request: messages::CloneVolumeRequest,
-        is_export: bool,
     ) -> Result<messages::Volume, Refusal> {
         let (volume, name): (VolumeName, VolumeName) = (request.volume.parse()?, request.name.parse()?);
         if !request.snapshot.is_empty() && request.at_ms.is_some() {
@@ -98,8 +90,7 @@ impl Volumes {
         let is_deep = self.core.state().ancestor_count(&of) >= MAX_SHARED_DEPTH;
         let labels = request.labels.clone();
         let settings = [
-            is_export.then(|| Command::ExportSnapshot { volume: name.clone() }),
-            (is_deep && !is_export).then(|| Command::SetDetaching { volume: name.clone(), is_on: true }),
+            is_deep.then(|| Command::SetDetaching { volume: name.clone(), is_on: true }),
             (!labels.is_empty()).then(|| Command::DescribeVolume {
                 volume: name.clone(),
                 description: None,
@@ -150,12 +141,10 @@ impl Volumes {
             return self.volume(name.as_str()).await;
         }
         self.data_plane.catch_up_with(0, Some(record.id)).await?;
-        let resize =
-            messages::ResizeVolumeRequest { name: name.to_string(), size_bytes, ..Default::default() };
+        let grown = self.commits.carry_out(|plan| resize(plan, name.as_str(), size_bytes, false)).await;
         // Not `Elsewhere`: a repeated request would find that the clone exists.
-        self.resize(resize)
-            .await
-            .map_err(|reason| Refusal::Impossible(message!("clone-not-grown", volume = name, reason)))
+        grown.map_err(|reason| Refusal::Impossible(message!("clone-not-grown", volume = name, reason)))?;
+        self.volume_by_id(record.id).await
     }
 }
 

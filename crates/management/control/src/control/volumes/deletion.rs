@@ -11,7 +11,7 @@ use super::retained::{crowded_volumes, purge_ms};
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::deletion::{KEEP_DELETED_MS, RETIRED_LABEL};
+use gemel_cluster::state::deletion::KEEP_DELETED_MS;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, message};
@@ -114,24 +114,6 @@ impl Volumes {
         self.core.apply_together(commands.collect()).await?;
         self.data_plane.catch_up().await?;
         self.purge().await
-    }
-
-    /// Restores a deleted volume.
-    pub async fn undelete_volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
-        let name: VolumeName = name.parse()?;
-        let _change_lock = self.core.change_lock().await;
-        let mut commands = vec![Command::UndeleteVolume { name: name.clone() }];
-        if self.core.state().deleted_volume(&name).is_some_and(VolumeRecord::is_retired) {
-            let labels = [(RETIRED_LABEL.to_owned(), String::new())].into();
-            commands.push(Command::DescribeVolume { volume: name.clone(), description: None, labels });
-        }
-        self.core.apply_together(commands).await?;
-        // If the pool is offline, opening the volume stores the label.
-        let _ = self.data_plane.store_labels(vec![self.core.record_of(&name)?.id]).await;
-        self.data_plane.catch_up().await?;
-        let message = message!("volume-undeleted", volume = name);
-        self.core.events.log_info("volume-undeleted", message, &[("volume", name.to_string())]);
-        self.volume(name.as_str()).await
     }
 
     /// Purges a deleted volume.

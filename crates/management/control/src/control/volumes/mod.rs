@@ -1,45 +1,40 @@
-//! Commands for volumes: create, resize, rename and list.
+//! Opens and lists volumes.
 
 mod adoption;
 pub(super) mod batch;
 pub(super) mod clones;
 mod deleted_names;
 mod deletion;
-mod detach;
 pub(super) mod mirroring;
 mod placement;
-pub(super) mod properties;
 pub(crate) mod rebalance;
 mod reclaim;
-mod resize;
 pub(super) mod retained;
-mod snapshot_exports;
 pub(super) mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::commit::Commits;
 use super::core::{Core, clamp};
 use super::data_plane::DataPlane;
 use super::hosts::Hosts;
-use super::identity;
 use super::inventory::PoolInventory;
 use super::snapshots::Snapshots;
-use super::volumes::properties::properties_of;
 use super::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
-use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
-use gemel_message::{argument, message};
+use gemel_message::message;
 use gemel_model::conditions::quotas::QuotaUse;
 use gemel_node::engine::{EngineError, EngineReport, Request, VolumeSpec};
-use gemel_node::floating::is_moved_by_new_volume;
 use gemel_node::volume_spec::volume_spec;
+use gemel_plan::Caller;
+use gemel_plan::volumes::{identity, placement::primary_for_new};
 use gemel_replication::Activities;
 use gemel_rpc::management as messages;
-use gemel_rpc::size::show as show_size;
 
 /// The cluster's volumes, from creation to purge.
 pub struct Volumes {
@@ -48,10 +43,9 @@ pub struct Volumes {
     hosts: Arc<Hosts>,
     inventory: Arc<PoolInventory>,
     snapshots: Arc<Snapshots>,
+    commits: Arc<Commits>,
     /// For the status of replicated volumes.
     replication_activities: Activities,
-    /// Whether floating addresses are configured.
-    has_floating: bool,
     /// The local volumes that the control thread has opened.
     opened: Mutex<BTreeSet<VolumeId>>,
     /// The last error of each local volume that it could not open.
@@ -65,8 +59,8 @@ impl Volumes {
         hosts: &Arc<Hosts>,
         inventory: &Arc<PoolInventory>,
         snapshots: &Arc<Snapshots>,
+        commits: &Arc<Commits>,
         replication_activities: Activities,
-        has_floating: bool,
     ) -> Self {
         Self {
             core: core.clone(),
@@ -75,81 +69,15 @@ impl Volumes {
             inventory: inventory.clone(),
             snapshots: snapshots.clone(),
             replication_activities,
-            has_floating,
+            commits: commits.clone(),
             opened: Mutex::default(),
             open_failures: Mutex::default(),
         }
     }
 
-    /// Creates a volume and serves it. `peer` is the other node's pool, which a space reservation needs.
-    pub async fn create_volume(
-        &self,
-        request: messages::CreateVolumeRequest,
-        peer: Option<messages::Pool>,
-    ) -> Result<messages::Volume, Refusal> {
-        let name: VolumeName = request.name.parse()?;
-        let sector_bytes = if request.sector_bytes == 0 { 512 } else { request.sector_bytes };
-        let physical_bytes =
-            if request.physical_sector_bytes == 0 { 4096 } else { request.physical_sector_bytes };
-        let sector = SectorSize::new(sector_bytes, physical_bytes)
-            .map_err(|error| Refusal::Invalid(argument!(error)))?;
-        if request.local && request.mirrored == Some(true) {
-            return Err(Refusal::Invalid(message!(
-                "request-fields-conflict",
-                one = "local",
-                other = "mirrored"
-            )));
-        }
-        let is_mirrored = request.mirrored.unwrap_or(self.core.quorum().is_some() && !request.local);
-        let redundancy = if is_mirrored { Redundancy::Mirrored } else { Redundancy::Local };
-        let primary = self.primary_for_new(&request.primary, is_mirrored)?;
-        let (size_bytes, properties) = (request.size_bytes, properties_of(&request));
-        let _change_lock = self.core.change_lock().await;
-        if let Some(known) = self.core.state().volume(&name).cloned().filter(|_| request.if_not_exists) {
-            if (known.size_bytes, known.sector, known.redundancy) != (size_bytes, sector, redundancy) {
-                return Err(Refusal::Exists(message!("volume-exists-with-other-properties", volume = name)));
-            }
-            let settings =
-                self.plan_properties(&name, &properties, (Some(&known), is_mirrored), peer).await?;
-            self.core.check_all(settings.clone())?;
-            self.core.apply_together(settings).await?;
-            self.data_plane.catch_up().await?;
-            return self.volume(name.as_str()).await;
-        }
-        // The new volume's ID must differ from that of every volume in the pool.
-        self.inventory.reconcile().await?;
-        let create = Command::CreateVolume {
-            name: name.clone(),
-            size_bytes,
-            sector,
-            redundancy,
-            primary,
-            created_unix_ms: now_ms(),
-        };
-        let mut commands = vec![create];
-        commands.extend(self.plan_properties(&name, &properties, (None, is_mirrored), peer).await?);
-        self.core.check_all(commands.clone())?;
-        self.create_with(&name, is_mirrored, self.core.apply_together(commands)).await?;
-        let size = show_size(size_bytes);
-        let message = match is_mirrored {
-            true => message!("mirrored-volume-created", volume = name, size),
-            false => message!("local-volume-created", volume = name, size),
-        };
-        self.core.events.log_info("volume-created", message, &[]);
-        self.volume(name.as_str()).await
-    }
-
     /// The node that serves a new volume, given the one that a request names.
     pub(super) fn primary_for_new(&self, given: &str, is_mirrored: bool) -> Result<NodeName, Refusal> {
-        let primary = match given {
-            "" if is_mirrored => self.core.look(|state| self.less_busy_node(state)),
-            "" => self.core.node.clone(),
-            given => given.parse()?,
-        };
-        if !is_mirrored && primary != self.core.node {
-            return Err(Refusal::Elsewhere(message!("local-volume-on-wrong-node", node = primary)));
-        }
-        Ok(primary)
+        primary_for_new(&self.commits.begin(Caller::NODE), given, is_mirrored)
     }
 
     /// Has `recording` add a volume to the control state, and serves it. The caller holds the change lock.
@@ -166,7 +94,19 @@ impl Volumes {
         self.data_plane.store_labels(Vec::from_iter(namesake)).await
     }
 
-    /// Brings a newly created volume online. The caller holds the change lock.
+    /// Brings a volume online that a plan has created.
+    pub async fn serve(&self, id: VolumeId) -> Result<(), Refusal> {
+        let record = self.core.state().shared_volume(id).cloned().ok_or(Rejection::NoSuchVolumeId(id))?;
+        let is_mirrored = record.redundancy == Redundancy::Mirrored;
+        let _change_lock = if is_mirrored { None } else { Some(self.core.change_lock().await) };
+        if self.opened.lock().contains(&id) {
+            Ok(())
+        } else {
+            self.serve_new(&record.name, is_mirrored).await
+        }
+    }
+
+    /// The same for a caller that has held the change lock since the volume was recorded.
     pub(super) async fn serve_new(&self, name: &VolumeName, is_mirrored: bool) -> Result<(), Refusal> {
         if is_mirrored {
             self.data_plane.catch_up().await?;
@@ -179,8 +119,7 @@ impl Volumes {
         }
         let spec = self.core.look(|state| state.volume(name).map(|record| volume_spec(state, record)));
         let spec = spec.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
-        // In this order, because a deleted volume may have given up its target name. Both are queued before the first wait: on
-        // a single node, nothing else would open the volume if the call were cancelled.
+        // In this order, because a deleted volume may have given up its target name. Both are queued before the first wait.
         let (followed, opened) = futures::join!(self.data_plane.catch_up(), self.open_local(spec));
         if let Err(error) = opened {
             // Do not leave a record of a volume that cannot be served.
@@ -194,13 +133,20 @@ impl Volumes {
 
     async fn open_local(&self, spec: VolumeSpec) -> Result<(), EngineError> {
         let id = spec.id;
-        self.data_plane.ask(|reply| Request::OpenVolume(spec, reply)).await?;
+        let opening = self.data_plane.handle().start(|reply| Request::OpenVolume(spec, reply)).await?;
+        // Before the wait, because the request is carried out even if this call is cancelled.
         self.opened.lock().insert(id);
-        Ok(())
+        opening.await.unwrap_or(Err(EngineError::Ended)).inspect_err(|_| _ = self.opened.lock().remove(&id))
     }
 
-    /// Opens the local volumes of a node in a pair that are not open yet. `reported` has the last error of each, which is not
-    /// reported again. The caller holds the change lock.
+    /// The volumes that a single node opens with its pool.
+    pub(super) fn open_with_pool(&self) -> Vec<VolumeSpec> {
+        let specs = self.core.volume_specs();
+        self.opened.lock().extend(specs.iter().map(|spec| spec.id));
+        specs
+    }
+
+    /// Opens the local volumes that are not open yet. The same error is reported only once. The caller holds the change lock.
     pub(super) async fn open_local_volumes(&self) {
         let state = self.core.state();
         self.opened
@@ -240,44 +186,6 @@ impl Volumes {
         }
     }
 
-    /// The reachable node that is the primary of the fewest volumes, unless the floating addresses would then move to it.
-    fn less_busy_node(&self, state: &ControlState) -> NodeName {
-        let load = |node: &NodeName| state.live_volumes().filter(|record| record.primary == *node).count();
-        let nodes =
-            state.nodes().filter(|(name, node)| !node.is_in_maintenance && self.core.is_reachable(name));
-        let nodes = nodes.map(|(name, _)| name);
-        let moves = |node: &NodeName| self.has_floating && is_moved_by_new_volume(state, node);
-        nodes.min_by_key(|name| (moves(name), load(name))).cloned().unwrap_or_else(|| self.core.node.clone())
-    }
-
-    /// Renames a volume that this node serves.
-    pub async fn rename_volume(
-        &self,
-        request: messages::RenameVolumeRequest,
-    ) -> Result<messages::Volume, Refusal> {
-        let (name, new_name): (VolumeName, VolumeName) = (request.name.parse()?, request.new_name.parse()?);
-        let _change_lock = self.core.change_lock().await;
-        let (id, _) = self.core.find(&name)?;
-        if self.core.state().volume_by_id(id).is_some_and(|record| record.import.is_some()) {
-            return Err(Rejection::OtherImport(name).into());
-        }
-        let namesake = self.deleted_namesake(&new_name);
-        let rename = Command::RenameVolume { name: name.clone(), new_name: new_name.clone() };
-        if self.core.change(rename).await? {
-            let message = message!("volume-renamed", volume = name, new_name);
-            self.core.events.log_info("volume-renamed", message, &[("volume", new_name.to_string())]);
-            self.report_new_name(namesake, &new_name);
-            self.data_plane.store_labels(namesake.into_iter().chain([id]).collect()).await?;
-        }
-        self.volume(new_name.as_str()).await
-    }
-
-    /// A volume's name, target name and WWID, without asking the data plane.
-    pub fn volume_identity(&self, name: &str) -> Result<messages::Volume, Refusal> {
-        let record = self.core.record_of(&name.parse()?)?;
-        Ok(messages::Volume { name: name.to_owned(), ..self.core.look(|state| identity(state, &record)) })
-    }
-
     /// The name of the volume that has `text` as its name, WWID or target name. Otherwise `text` itself.
     pub fn volume_name_of(&self, text: &str) -> String {
         let state = self.core.state();
@@ -300,7 +208,8 @@ impl Volumes {
         self.volume_by_id(self.core.record_of(&name.parse()?)?.id).await
     }
 
-    async fn volume_by_id(&self, id: VolumeId) -> Result<messages::Volume, Refusal> {
+    /// The same by its ID.
+    pub async fn volume_by_id(&self, id: VolumeId) -> Result<messages::Volume, Refusal> {
         let report = self.data_plane.ask(|reply| Request::ReportVolume(id, reply)).await?;
         let shown =
             self.core.look(|state| Some(self.volume_message(state, state.volume_by_id(id)?, &report)));

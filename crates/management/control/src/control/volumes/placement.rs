@@ -1,33 +1,18 @@
-//! Commands that choose a volume's primary: move, home node and forced promotion.
+//! Changes a volume's primary: moves and forced promotions.
 
 use super::Volumes;
 use crate::control::{Refusal, gate};
-use gemel_cluster::name::{NodeName, VolumeName};
+use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
-use gemel_message::{ToMessage, message};
+use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::volumes::has_lost_only_copy;
-use gemel_model::impact::Change;
 use gemel_node::engine::Request;
 use gemel_pair::ForceRefused;
+use gemel_plan::volumes::placement::Move;
 use gemel_rpc::{intent, management as messages};
 
 impl Volumes {
-    /// Sets a volume's home: the node to which it fails back automatically.
-    pub async fn set_volume_home(
-        &self,
-        request: messages::SetVolumeHomeRequest,
-    ) -> Result<messages::Volume, Refusal> {
-        let volume: VolumeName = request.name.parse()?;
-        let home = match request.home.as_str() {
-            "" => None,
-            home => Some(home.parse()?),
-        };
-        let _change_lock = self.core.change_lock().await;
-        self.core.change(Command::SetHome { volume, home }).await?;
-        self.volume(&request.name).await
-    }
-
     /// Forces this node to become a volume's primary, although it lacks acknowledged writes. Those writes are lost.
     pub async fn force_primary(
         &self,
@@ -105,59 +90,22 @@ impl Volumes {
         self.volume_by_id(record.id).await
     }
 
-    /// Moves a mirrored volume to the other node, while hosts use it. `reason` is `None` at an administrator's request.
-    pub async fn move_volume(
-        &self,
-        request: messages::MoveVolumeRequest,
-        reason: Option<gemel_message::Message>,
-    ) -> Result<messages::Volume, Refusal> {
-        let name: VolumeName = request.name.parse()?;
-        let to: NodeName = request.to.parse()?;
-        let record = self.core.record_of(&name)?;
-        let (id, primary) = (record.id, record.primary);
-        if !self.core.is_member(&to) {
-            return Err(Refusal::NotFound(message!("move-node-not-found", node = to)));
-        }
-        if primary == to {
-            return self.volume(name.as_str()).await;
-        }
-        if record.redundancy == Redundancy::Local {
-            return Err(Refusal::Impossible(message!(
-                "move-volume-not-mirrored",
-                volume = name,
-                node = primary
-            )));
-        }
-        if primary != self.core.node {
-            return Err(Refusal::Elsewhere(message!(
-                "volume-served-by-other-node",
-                volume = name,
-                node = primary
-            )));
-        }
-        let is_in_maintenance = |node: &NodeName| {
-            self.core
-                .look(|state| state.nodes().any(|(name, member)| name == node && member.is_in_maintenance))
+    /// Moves a mirrored volume to the other node, while hosts use it.
+    pub async fn hand_over(&self, Move { volume: id, to }: &Move, reason: Message) -> Result<(), Refusal> {
+        let (Some(node), Some(record)) = (to, self.core.state().shared_volume(*id).cloned()) else {
+            return Ok(());
         };
-        if is_in_maintenance(&to) && !is_in_maintenance(&primary) {
-            return Err(Refusal::Impossible(message!("move-node-in-maintenance", volume = name, node = to)));
+        let volume = record.name.clone();
+        if !self.data_plane.ask(|reply| Request::HandOver(*id, reason, reply)).await? {
+            return Err(Refusal::Impossible(message!("move-volume-not-in-sync", volume, node)));
         }
-        if intent::is_dry_run() && !(record.in_sync.contains(&to) && self.core.is_reachable(&to)) {
-            return Err(Refusal::Impossible(message!("move-volume-not-in-sync", volume = name, node = to)));
+        if !self.core.wait_for_record(*id, |record| record.primary == *node).await {
+            return Err(Refusal::Impossible(message!("move-timed-out", volume, node)));
         }
-        self.core.approve(Change::Move(id, to.clone())).await?;
-        let reason = reason.unwrap_or_else(gemel_node::engine::moved_by_administrator);
-        if !self.data_plane.ask(|reply| Request::HandOver(id, reason, reply)).await? {
-            return Err(Refusal::Impossible(message!("move-volume-not-in-sync", volume = name, node = to)));
-        }
-        if !self.core.wait_for_volume(&name, |record| record.primary == to).await {
-            return Err(Refusal::Impossible(message!("move-timed-out", volume = name, node = to)));
-        }
-        if record.home.as_ref().is_some_and(|home| *home != to) {
+        if record.home.as_ref().is_some_and(|home| home != node) {
             // Otherwise it would fail back to its home within a minute.
-            let command = Command::SetHome { volume: name.clone(), home: Some(to.clone()) };
-            self.core.change(command).await?;
+            self.core.change(Command::SetHome { volume, home: Some(node.clone()) }).await?;
         }
-        self.volume(name.as_str()).await
+        Ok(())
     }
 }

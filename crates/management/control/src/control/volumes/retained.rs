@@ -6,13 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Volumes;
-use crate::control::{Refusal, identity, now_ms};
+use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::deferred::Retained;
 use gemel_cluster::state::deletion::KEEP_DELETED_MS;
 use gemel_cluster::state::volume::{MAX_VOLUMES, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, VolumeKind};
 use gemel_peer::quorum::clock_ms;
+use gemel_plan::Planner;
+use gemel_plan::volumes::identity;
 use gemel_rpc::management::{DeleteVolumeRequest, DetachCloneRequest};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
@@ -101,7 +103,8 @@ impl Volumes {
             (kept.len() > 1 || bytes > clone.size_bytes) && to_copy(clone) <= free_bytes
         });
         if let Some((clone, _)) = due {
-            self.detach_clone(DetachCloneRequest { name: clone.name.to_string(), cancel: false }).await?;
+            let detach = DetachCloneRequest { name: clone.name.to_string(), cancel: false };
+            self.commits.carry_out(|plan| detach.plan(plan)).await?;
             started.insert(clone.id);
         }
         Ok(())

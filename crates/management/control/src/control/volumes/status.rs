@@ -2,7 +2,6 @@
 
 use super::Volumes;
 use crate::control::core::{clamp, has_copy};
-use crate::control::identity;
 use crate::control::now_ms;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::schedule::SnapshotSchedule;
@@ -12,6 +11,7 @@ use gemel_message::{Message, message};
 use gemel_model::conditions::replication::replication_message;
 use gemel_model::conditions::volumes::{resync, state_of};
 use gemel_node::engine::EngineReport;
+use gemel_plan::volumes::identity;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::VolumeState;
 use gemel_rpc::pool::ratio_percent;
@@ -120,6 +120,13 @@ impl Volumes {
     /// Whether a volume is out of service.
     pub(crate) fn is_offline(&self, record: &VolumeRecord, report: &EngineReport) -> bool {
         self.volume_state(record, report) == VolumeState::Offline
+    }
+
+    /// The progress of a clone that is being made independent.
+    fn detach_message(&self, record: &VolumeRecord) -> Option<messages::Detach> {
+        let job = gemel_jobs::detach::job(record, self.core.worker())?;
+        let (waiting, waiting_text) = encode(&job.waiting(&self.core.state()));
+        Some(messages::Detach { percent: job.percent(), waiting, waiting_text })
     }
 }
 

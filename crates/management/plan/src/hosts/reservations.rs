@@ -2,62 +2,52 @@
 
 use std::collections::BTreeSet;
 
-use super::Hosts;
-use crate::control::{Refusal, gate};
-use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::ControlState;
+use crate::{Plan, Planner, Refusal};
+use gemel_base::units::VolumeId;
 use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{ControlState, Rejection};
 use gemel_message::message;
-use gemel_node::engine::Request;
-use gemel_rpc::management::{Registration, Reservation};
+use gemel_node::engine::EngineReport;
+use gemel_rpc::management::{ClearReservationsRequest, Registration, Reservation};
 use gemel_scsi::reservation::PersistedReservations;
 use gemel_scsi::reservation::state::ReservationType;
 use gemel_scsi::reservation::store::PersistedRegistration;
 
-impl Hosts {
-    /// The reservations of one volume or, if `volume` is empty, of all. Those made with RESERVE are known only for the
-    /// volumes that this node serves.
-    pub async fn reservations(&self, volume: &str) -> Result<Vec<Reservation>, Refusal> {
-        if !volume.is_empty() {
-            self.core.record_of(&volume.parse()?)?;
-        }
-        let report = self.data_plane.report_in_time().await?;
-        let state = self.core.state();
-        let of = |record: &VolumeRecord| match report
-            .volume(record.id)
-            .and_then(|served| served.reserved_by.clone())
-        {
-            Some(holder) => Some(Reservation {
-                volume: record.name.to_string(),
-                kind: "scsi-2".to_owned(),
-                holders: vec![holder],
-                ..Reservation::default()
-            }),
-            None => persistent(&state, record),
-        };
-        Ok(state
-            .live_volumes()
-            .filter(|record| volume.is_empty() || record.name.as_str() == volume)
-            .filter_map(of)
-            .collect())
-    }
+/// This node removes all reservations and registrations of a volume, if one is given.
+pub struct Clearing(pub Option<(VolumeId, String)>);
 
-    /// Removes all reservations and registrations of a volume that this node serves.
-    pub async fn clear_reservations(&self, volume: &str) -> Result<(), Refusal> {
-        let name: VolumeName = volume.parse()?;
-        let (id, _) = self.core.find(&name)?;
-        if self.reservations(volume).await?.is_empty() {
-            return Ok(());
+impl Planner for ClearReservationsRequest {
+    type Outcome = Clearing;
+
+    fn plan(&self, plan: &mut Plan) -> Result<Clearing, Refusal> {
+        let record = plan.served_volume(&self.volume)?;
+        if of(&plan.state(), &plan.input.report, &record).is_none() {
+            return Ok(Clearing(None));
         }
-        gate::note(message!("reservations-clear-plan", volume));
-        self.data_plane.ask(|reply| Request::ClearReservations(id, reply)).await?;
-        self.core.events.log_info(
-            "reservations-cleared",
-            message!("reservations-cleared", volume),
-            &[("volume", name.to_string())],
-        );
-        Ok(())
+        plan.note(message!("reservations-clear-plan", volume = self.volume));
+        plan.act(None);
+        Ok(Clearing(Some((record.id, self.volume.clone()))))
     }
+}
+
+/// The reservations of one volume or, if `volume` is empty, of all. Only its primary's report has one that was made with RESERVE.
+///
+/// # Errors
+/// If there is no such volume.
+pub fn list(state: &ControlState, report: &EngineReport, volume: &str) -> Result<Vec<Reservation>, Refusal> {
+    if volume.is_empty() {
+        return Ok(state.live_volumes().filter_map(|record| of(state, report, record)).collect());
+    }
+    let name = volume.parse()?;
+    Ok(Vec::from_iter(of(state, report, state.volume(&name).ok_or(Rejection::NoSuchVolume(name))?)))
+}
+
+fn of(state: &ControlState, report: &EngineReport, record: &VolumeRecord) -> Option<Reservation> {
+    let Some(holder) = report.volume(record.id).and_then(|served| served.reserved_by.clone()) else {
+        return persistent(state, record);
+    };
+    let (volume, kind) = (record.name.to_string(), "scsi-2".to_owned());
+    Some(Reservation { volume, kind, holders: vec![holder], ..Reservation::default() })
 }
 
 fn persistent(state: &ControlState, record: &VolumeRecord) -> Option<Reservation> {

@@ -9,14 +9,14 @@ use jiff::civil::Date;
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{Timestamp, ToSpan};
 
-use crate::control::Refusal;
+use crate::Refusal;
 use gemel_cluster::state::policy::{DAY_SECONDS, PolicySchedule};
 use gemel_cluster::state::schedule::SnapshotSchedule;
 use gemel_message::message;
 use gemel_rpc::management as messages;
 
 /// The latest time at which a snapshot was due, and the next one, in milliseconds since 1970.
-pub(super) fn due_times(schedule: &PolicySchedule, zone: &TimeZone, now_ms: u64) -> (u64, u64) {
+pub fn due_times(schedule: &PolicySchedule, zone: &TimeZone, now_ms: u64) -> (u64, u64) {
     let now = Timestamp::from_millisecond(now_ms.cast_signed()).unwrap_or_default();
     let today = zone.to_datetime(now).date();
     let times = |direction: i64| {
@@ -30,7 +30,7 @@ pub(super) fn due_times(schedule: &PolicySchedule, zone: &TimeZone, now_ms: u64)
 }
 
 /// When the oldest of the snapshots that a schedule keeps was due, if the newest was due at `due_ms`.
-pub(super) fn kept_since_ms(schedule: &PolicySchedule, zone: &TimeZone, due_ms: u64) -> u64 {
+pub fn kept_since_ms(schedule: &PolicySchedule, zone: &TimeZone, due_ms: u64) -> u64 {
     let due = Timestamp::from_millisecond(due_ms.cast_signed()).unwrap_or_default();
     let days = std::iter::successors(Some(zone.to_datetime(due).date()), |day| day.yesterday().ok());
     let times = days.flat_map(|day| BTreeSet::from_iter(times_on(schedule, zone, day)).into_iter().rev());
@@ -54,7 +54,7 @@ fn times_on(schedule: &PolicySchedule, zone: &TimeZone, day: Date) -> Vec<u64> {
 }
 
 /// The time zone with this name.
-pub(super) fn zone(name: &str) -> Result<TimeZone, Refusal> {
+pub fn zone(name: &str) -> Result<TimeZone, Refusal> {
     match name {
         "UTC" => Ok(TimeZone::UTC),
         name => TimeZone::get(name)
@@ -151,7 +151,7 @@ pub(super) fn merged(mut schedules: Vec<PolicySchedule>) -> Vec<PolicySchedule> 
 }
 
 /// The protocol message for a schedule.
-pub(super) fn show(schedule: &PolicySchedule) -> messages::PolicySchedule {
+pub fn show(schedule: &PolicySchedule) -> messages::PolicySchedule {
     let SnapshotSchedule { every_seconds, keep, protect_seconds } = schedule.interval;
     let at =
         Vec::from_iter(schedule.minutes().map(|minute| format!("{:02}:{:02}", minute / 60, minute % 60)))

@@ -1,0 +1,175 @@
+//! Carries out a call that has a plan ([`Planner`]): on the right node, for real or as a dry run, and up to its response.
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use super::*;
+use gemel_cluster::state::Command;
+use gemel_cluster::state::scope::{Scope, ScopeCommand};
+use gemel_control::control::{Review, gate};
+use gemel_plan::hosts::access;
+use gemel_plan::hosts::reservations::Clearing;
+use gemel_plan::volumes::NewVolume;
+use gemel_plan::volumes::placement::Move;
+use gemel_plan::{Planner, users};
+use gemel_rpc::intent;
+
+/// An extension of a request that a caller has made, as opposed to a step of another call.
+#[derive(Clone)]
+pub(crate) struct Direct;
+
+/// An extension of a request that creates this host or group for the caller's scope.
+#[derive(Clone)]
+pub(crate) struct NewEntry(pub gemel_cluster::state::access::AllowedInitiator);
+
+/// The outcome of a plan, which becomes the response `R` after the commit.
+pub(crate) trait Finish<R>: Send {
+    fn finish(self, service: &ManagementService) -> impl Future<Output = Result<R, Status>> + Send;
+}
+
+pub(super) fn carry_out<C>(
+    service: &ManagementService,
+    request: Request<C>,
+) -> BoxFuture<'_, Answer<C::Response>>
+where
+    C: Call + Planner<Outcome: Finish<C::Response>>,
+{
+    Box::pin(async move {
+        let caller = caller_of(&request);
+        request.get_ref().authorize(service, &caller)?;
+        let is_direct = request.extensions().get::<Direct>().is_some() && intent::current().is_some();
+        let new_entry = request.extensions().get::<NewEntry>().cloned().zip(caller.scope.as_ref());
+        let own = new_entry.map(|(NewEntry(entry), scope)| ScopeCommand::Own { entry, label: scope.label() });
+        let here = |message: C| run_here(service, message, &caller, own.clone(), is_direct);
+        service.route_answer(request, |message| message.node(service), here).await
+    })
+}
+
+async fn run_here<C>(
+    service: &ManagementService,
+    request: C,
+    caller: &Caller,
+    own: Option<ScopeCommand>,
+    is_direct: bool,
+) -> Answer<C::Response>
+where
+    C: Call + Planner<Outcome: Finish<C::Response>>,
+{
+    let (purpose, request, own) = (<C as Planner>::PURPOSE, &request, &own);
+    let facts = || service.facts().boxed();
+    let review = is_direct.then(|| Review { purpose, is_dry_run: intent::is_dry_run(), facts: &facts });
+    let attempt = |mut plan: Plan| async move {
+        let outcome = gate::aside(request.gather(service, &mut plan)).await.and_then(|()| {
+            own.clone().map(|own| plan.apply(Command::Scopes(own))).transpose()?;
+            request.plan(&mut plan)
+        });
+        (plan, outcome)
+    };
+    let (plan, outcome) = match service.control.commits.run(caller, review.as_ref(), attempt).await {
+        // It may repeat a removal that was not confirmed.
+        Err(refusal @ Refusal::NotFound(_)) if C::CHANGES_ACCESS && !intent::is_dry_run() => {
+            return service.confirm_access().await.and(Err(status(refusal)));
+        }
+        committed => committed.map_err(status)?,
+    };
+    if intent::is_dry_run() {
+        let act = request.audit().unwrap_or_default();
+        return intent::end_with(messages::Impact { act, ..plan.impact(purpose) }).await;
+    }
+    let warnings = plan.warnings(purpose);
+    drop(plan);
+    if C::CHANGES_ACCESS {
+        service.confirm_access().await?;
+    }
+    let mut response = Response::new(outcome.finish(service).await?);
+    gemel_rpc::warnings::attach(&mut response, warnings);
+    Ok(response)
+}
+
+fn caller_of<T>(request: &Request<T>) -> Caller {
+    let way = request.extensions().get::<Actor>().map(|actor| actor.way);
+    Caller {
+        role: role_of(request),
+        scope: request.extensions().get::<Scope>().cloned().or_else(|| forwarded_scope(request)),
+        needs_user: matches!(way, Some(CallSource::Console | CallSource::Script)),
+        accepts_loss: intent::current().is_none_or(|intent| intent.accepts_loss),
+    }
+}
+
+impl ManagementService {
+    /// Waits until the access rules are in force on both nodes.
+    async fn confirm_access(&self) -> Result<(), Status> {
+        self.control.data_plane.catch_up().await.map_err(status)?;
+        self.confirm_on_other(None).await
+    }
+}
+
+/// A response that the plan has made itself.
+impl<R: serde::Serialize + Send> Finish<R> for R {
+    async fn finish(self, _: &ManagementService) -> Result<R, Status> {
+        Ok(self)
+    }
+}
+
+impl Finish<messages::Volume> for VolumeId {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Volume, Status> {
+        service.control.data_plane.catch_up().await.map_err(status)?;
+        service.control.volumes.volume_by_id(self).await.map_err(status)
+    }
+}
+
+impl Finish<messages::Volume> for NewVolume {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Volume, Status> {
+        if self.is_created {
+            service.control.volumes.serve(self.id).await.map_err(status)?;
+        }
+        let created = Response::new(Finish::<messages::Volume>::finish(self.id, service).await?);
+        Ok(service.when_usable(created).await?.into_inner())
+    }
+}
+
+impl Finish<messages::Volume> for Move {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Volume, Status> {
+        let reason = gemel_node::engine::moved_by_administrator();
+        service.control.volumes.hand_over(&self, reason).await.map_err(status)?;
+        service.control.volumes.volume_by_id(self.volume).await.map_err(status)
+    }
+}
+
+impl Finish<messages::UserAccess> for users::Access {
+    async fn finish(self, service: &ManagementService) -> Result<messages::UserAccess, Status> {
+        Ok(messages::UserAccess { consoles: service.consoles.clone(), ..self.0 })
+    }
+}
+
+impl Finish<messages::AllowAccessResponse> for access::Allowed {
+    async fn finish(self, service: &ManagementService) -> Result<messages::AllowAccessResponse, Status> {
+        if let Some(id) = self.export {
+            NewVolume { id, is_created: true }.finish(service).await?;
+        }
+        Ok(self.response)
+    }
+}
+
+impl Finish<messages::DenyAccessResponse> for access::Denied {
+    async fn finish(self, service: &ManagementService) -> Result<messages::DenyAccessResponse, Status> {
+        if let Some(name) = self.export.map(|name| name.to_string()) {
+            let delete =
+                messages::DeleteVolumeRequest { name, force: true, purge: true, ..Default::default() };
+            service.delete_volume(Request::new(delete)).await?;
+        }
+        Ok(self.response)
+    }
+}
+
+impl Finish<messages::ClearReservationsResponse> for Clearing {
+    async fn finish(
+        self,
+        service: &ManagementService,
+    ) -> Result<messages::ClearReservationsResponse, Status> {
+        if let Some((id, volume)) = self.0 {
+            service.control.hosts.clear_reservations(id, volume).await.map_err(status)?;
+        }
+        Ok(messages::ClearReservationsResponse {})
+    }
+}

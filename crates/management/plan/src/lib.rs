@@ -1,0 +1,27 @@
+//! What a management call does: a pure function from the facts and the request to a [`Plan`], or to a [`Refusal`].
+//!
+//! Guarantees: a plan makes every check and every choice, and changes nothing. So a dry run, which is the plan alone, cannot differ
+//! from the call.
+//!
+//! Left to `gemel-control`: gathering the facts, and committing the plan.
+
+pub mod hosts;
+mod plan;
+pub mod policies;
+pub mod recipients;
+mod refusal;
+pub mod scopes;
+#[cfg(test)]
+mod tests;
+pub mod users;
+pub mod volumes;
+
+pub use self::plan::{Caller, Event, Input, LocalNode, Plan, Planner, changed, decode_claims, silent_nodes};
+pub use self::refusal::Refusal;
+
+gemel_message::catalog!("control", "model");
+
+/// A count for a 32-bit field of a protocol message.
+pub fn clamp(count: u64) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,214 @@
+//! Volumes: creating, resizing, renaming, undeleting and detaching them.
+
+pub mod placement;
+mod protection;
+pub mod settings;
+
+use crate::{Plan, Planner, Refusal};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::deletion::RETIRED_LABEL;
+use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
+use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_message::{argument, message};
+use gemel_model::impact::{Effect, Purpose};
+use gemel_rpc::management as messages;
+use gemel_rpc::size::show as show_size;
+
+/// A volume that hosts must be able to use before the call is answered.
+pub struct NewVolume {
+    pub id: VolumeId,
+    /// False if it has existed before.
+    pub is_created: bool,
+}
+
+impl Planner for messages::CreateVolumeRequest {
+    // With `if_not_exists`, it changes the settings of an existing volume.
+    const PURPOSE: Purpose = messages::SetVolumeRequest::PURPOSE;
+    type Outcome = NewVolume;
+
+    fn plan(&self, plan: &mut Plan) -> Result<NewVolume, Refusal> {
+        let (name, size_bytes): (VolumeName, _) = (self.name.parse()?, self.size_bytes);
+        let sector_bytes = if self.sector_bytes == 0 { 512 } else { self.sector_bytes };
+        let physical_bytes = if self.physical_sector_bytes == 0 { 4096 } else { self.physical_sector_bytes };
+        let sector = SectorSize::new(sector_bytes, physical_bytes)
+            .map_err(|error| Refusal::Invalid(argument!(error)))?;
+        if self.local && self.mirrored == Some(true) {
+            return Err(conflict("local", "mirrored"));
+        }
+        let is_mirrored = self.mirrored.unwrap_or(plan.node.is_in_pair && !self.local);
+        let redundancy = if is_mirrored { Redundancy::Mirrored } else { Redundancy::Local };
+        let primary = placement::primary_for_new(plan, &self.primary, is_mirrored)?;
+        let settings =
+            messages::SetVolumeRequest { name: self.name.clone(), ..settings::properties_of(self) };
+        if let Some(known) = plan.volume(&self.name).ok().filter(|_| self.if_not_exists) {
+            if (known.size_bytes, known.sector, known.redundancy) != (size_bytes, sector, redundancy) {
+                return Err(Refusal::Exists(message!("volume-exists-with-other-properties", volume = name)));
+            }
+            settings::change(plan, &known, &settings)?;
+            return Ok(NewVolume { id: known.id, is_created: false });
+        }
+        let created_unix_ms = plan.facts.now_ms;
+        let create = Command::CreateVolume {
+            name: name.clone(),
+            size_bytes,
+            sector,
+            redundancy,
+            primary,
+            created_unix_ms,
+        };
+        take_name(plan, &name, create)?;
+        let record = plan.volume(&self.name)?;
+        settings::initialize(plan, &record, &settings)?;
+        let size = show_size(size_bytes);
+        let message = match is_mirrored {
+            true => message!("mirrored-volume-created", volume = name, size),
+            false => message!("local-volume-created", volume = name, size),
+        };
+        plan.log("volume-created", message);
+        Ok(NewVolume { id: record.id, is_created: true })
+    }
+}
+
+impl Planner for messages::ResizeVolumeRequest {
+    const PURPOSE: Purpose = Purpose::to(&[Effect::Data]);
+    type Outcome = VolumeId;
+
+    fn plan(&self, plan: &mut Plan) -> Result<VolumeId, Refusal> {
+        let record = plan.served_volume(&self.name)?;
+        check_writable(&plan.state(), &record)?;
+        let size_bytes = match (self.size_bytes, self.add_bytes) {
+            (size_bytes, 0) => size_bytes,
+            (0, add_bytes) => record.size_bytes.saturating_add(add_bytes),
+            _ => return Err(conflict("size_bytes", "add_bytes")),
+        };
+        resize(plan, &self.name, size_bytes, self.shrink)
+    }
+}
+
+impl Planner for messages::RenameVolumeRequest {
+    type Outcome = VolumeId;
+
+    fn plan(&self, plan: &mut Plan) -> Result<VolumeId, Refusal> {
+        let new_name: VolumeName = self.new_name.parse()?;
+        let record = plan.served_volume(&self.name)?;
+        let name = record.name.clone();
+        if record.import.is_some() {
+            return Err(Rejection::OtherImport(name).into());
+        }
+        if take_name(plan, &new_name, Command::RenameVolume { name, new_name: new_name.clone() })? {
+            let message = message!("volume-renamed", volume = record.name, new_name);
+            plan.log("volume-renamed", message).with("volume", new_name);
+            plan.await_pool(record.id);
+        }
+        Ok(record.id)
+    }
+}
+
+impl Planner for messages::UndeleteVolumeRequest {
+    const PURPOSE: Purpose = Purpose::ASSIGNS;
+    type Outcome = VolumeId;
+
+    fn plan(&self, plan: &mut Plan) -> Result<VolumeId, Refusal> {
+        let volume: VolumeName = self.name.parse()?;
+        plan.apply(Command::UndeleteVolume { name: volume.clone() })?;
+        let record = plan.volume(&self.name)?;
+        if record.is_retired() {
+            let labels = [(RETIRED_LABEL.to_owned(), String::new())].into();
+            plan.apply(Command::DescribeVolume { volume: volume.clone(), description: None, labels })?;
+        }
+        plan.log("volume-undeleted", message!("volume-undeleted", volume)).with("volume", volume);
+        plan.await_pool(record.id);
+        Ok(record.id)
+    }
+}
+
+impl Planner for messages::DetachCloneRequest {
+    type Outcome = VolumeId;
+
+    fn plan(&self, plan: &mut Plan) -> Result<VolumeId, Refusal> {
+        let record = plan.volume(&self.name)?;
+        let volume = &record.name;
+        if record.is_snapshot_export {
+            return Err(Refusal::Impossible(message!("snapshot-export-not-detachable", volume)));
+        }
+        if plan.apply(Command::SetDetaching { volume: volume.clone(), is_on: !self.cancel })? {
+            let message = match self.cancel {
+                true => message!("clone-detach-cancelled", volume),
+                false => message!("clone-detach-started", volume),
+            };
+            plan.log("clone-detach", message).with("volume", volume);
+        }
+        Ok(record.id)
+    }
+}
+
+/// Changes the size of a volume that this node serves, which may be a replica.
+///
+/// # Errors
+/// If the size is invalid, or smaller without `may_shrink`.
+pub fn resize(plan: &mut Plan, name: &str, size_bytes: u64, may_shrink: bool) -> Result<VolumeId, Refusal> {
+    let record = plan.served_volume(name)?;
+    if plan.apply(Command::ResizeVolume { name: record.name.clone(), size_bytes, may_shrink })? {
+        let (from, to) = (show_size(record.size_bytes), show_size(size_bytes));
+        plan.log("volume-resized", message!("volume-resized", volume = name, from, to));
+    }
+    // Also without a change: this may repeat a request that was interrupted.
+    plan.await_pool(record.id);
+    Ok(record.id)
+}
+
+/// Refuses if only replication may change the volume.
+///
+/// # Errors
+/// For a replica.
+pub fn check_not_replica(state: &ControlState, record: &VolumeRecord) -> Result<(), Refusal> {
+    match state.is_replica(record.id) {
+        true => Err(Refusal::Impossible(message!("volume-is-replica", volume = record.name))),
+        false => Ok(()),
+    }
+}
+
+/// Refuses to change the contents of a volume that hosts cannot write to.
+///
+/// # Errors
+/// For a replica, the export of a snapshot, or a volume that is leaving.
+pub fn check_writable(state: &ControlState, record: &VolumeRecord) -> Result<(), Refusal> {
+    if record.is_snapshot_export {
+        Err(Refusal::Impossible(message!("snapshot-export-not-writable", volume = record.name)))
+    } else if state.is_closed_by_switch(record.id) {
+        Err(Refusal::Impossible(message!("volume-closed-by-switch", volume = record.name)))
+    } else {
+        check_not_replica(state, record)
+    }
+}
+
+/// The fields of a volume's message by which hosts know it.
+pub fn identity(state: &ControlState, record: &VolumeRecord) -> messages::Volume {
+    let digits = hex::encode(gemel_scsi::identity::naa(state.volume_uuid(record).0));
+    // Multipath prefixes the designator's type, which is 3 for NAA.
+    let (wwid, naa) = (format!("3{digits}"), format!("naa.{digits}"));
+    messages::Volume { target: state.target_of(record), wwid, naa, ..messages::Volume::default() }
+}
+
+/// Whether a node stores the volume.
+pub fn has_copy(record: &VolumeRecord, node: &gemel_cluster::name::NodeName) -> bool {
+    record.redundancy == Redundancy::Mirrored || record.primary == *node
+}
+
+/// Adds a command that gives a volume this name. A deleted volume that has it is renamed, so that it can still be restored.
+fn take_name(plan: &mut Plan, name: &VolumeName, command: Command) -> Result<bool, Refusal> {
+    let namesake = plan.state().deleted_volume(name).map(|record| record.id);
+    let is_changed = plan.apply(command)?;
+    let state = plan.state();
+    if let Some(renamed) = namesake.and_then(|id| state.volume_by_id(id)) {
+        let message = message!("deleted-volume-renamed", volume = name, new_name = renamed.name);
+        plan.log("volume-renamed", message).with("volume", &renamed.name);
+        plan.await_pool(renamed.id);
+    }
+    Ok(is_changed)
+}
+
+fn conflict(one: &str, other: &str) -> Refusal {
+    Refusal::Invalid(message!("request-fields-conflict", one, other))
+}
