@@ -30,7 +30,6 @@ volume-delete-has-sessions = { $sessions ->
 volume-delete-set-aside-snapshot = node { $node } holds snapshot { $volume }@{ $snapshot }, which is protected until { $until } and cannot be deleted before then
 volume-delete-set-aside-unknown = node { $node } cannot be queried and may still hold protected snapshots of volume { $volume }, because a forced promotion or a failover discarded part of the volume's history. Bring the node back first, or remove it from the cluster permanently (`gemel cluster remove { $node }`)
 write-stream-empty = the request does not specify a volume to write to
-identities-need-pair = a single node has no administrator identities for remote management: manage it locally, as root
 identity-name-revoked = the identities of { $name } were permanently revoked: choose another name for the new identity
 backup-needs-pair = a single node has no certificate authority or members to back up: copy its configuration and state directory instead
 forward-connection-failed = the connection to the other node failed during this request ({ $reason }): check whether the request took effect before you repeat it
@@ -39,7 +38,6 @@ disk-owner-unknown = node { $node } may have a disk { $disk } but did not report
 
 ## Host access
 
-lun-condition-without-lun = exclusive and if_released need a lun: use auto or a number
 
 ## Remotes and replication
 

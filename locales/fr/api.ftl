@@ -30,7 +30,6 @@ volume-delete-has-sessions = { $sessions ->
 volume-delete-set-aside-snapshot = le nœud { $node } conserve l’instantané { $volume }@{ $snapshot }, qui est protégé jusqu’au { $until } et ne peut pas être supprimé avant
 volume-delete-set-aside-unknown = le nœud { $node } ne peut pas être interrogé et conserve peut-être des instantanés protégés du volume { $volume }, car une promotion forcée ou un basculement a abandonné une partie de l’historique du volume. Rétablir d’abord le nœud, ou le retirer définitivement du cluster (`gemel cluster remove { $node }`)
 write-stream-empty = la requête n’indique pas dans quel volume écrire
-identities-need-pair = un nœud unique n’a pas d’identités d’administrateur pour l’administration à distance : l’administrer localement, en tant que root
 identity-name-revoked = les identités de { $name } ont été révoquées définitivement : choisir un autre nom pour la nouvelle identité
 backup-needs-pair = un nœud unique n’a ni autorité de certification ni membres à sauvegarder : copier plutôt sa configuration et son répertoire d’état
 forward-connection-failed = la connexion à l’autre nœud a échoué pendant cette requête ({ $reason }) : vérifier si la requête a pris effet avant de la répéter
@@ -39,7 +38,6 @@ disk-owner-unknown = le nœud { $node } a peut-être un disque { $disk }, mais n
 
 ## Host access
 
-lun-condition-without-lun = exclusive et if_released demandent un lun : utilisez auto ou un numéro
 
 ## Remotes and replication
 

@@ -70,7 +70,7 @@ pub(crate) trait Call: Rpc + Sized + Sync + 'static {
     /// The lowest role that can make it.
     const ROLE: Role;
 
-    /// `Some(carry_out)` if it changes something by a [`gemel_plan::Planner`]. It then has no [`Self::run`] of its own.
+    /// `Some(carry_out)` if it changes something by a [`gemel_plan::Planner`]. It then needs no [`Self::run`].
     const PLAN: Option<Carrier<Self>> = None;
 
     /// For a call that changes something without a plan: what it may take away without being confirmed. Its handler must reach
@@ -137,8 +137,8 @@ pub(crate) trait Call: Rpc + Sized + Sync + 'static {
     }
 
     /// The node that has to make its plan, if only one can.
-    fn node(&self, _: &ManagementService) -> Option<NodeName> {
-        None
+    fn node(&self, _: &ManagementService) -> impl Future<Output = Result<Option<NodeName>, Status>> + Send {
+        async { Ok(None) }
     }
 
     /// Refuses a caller for a reason that the request alone does not show.

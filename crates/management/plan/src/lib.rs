@@ -5,11 +5,14 @@
 //!
 //! Left to `gemel-control`: gathering the facts, and committing the plan.
 
+pub mod cluster;
+pub mod disks;
 pub mod hosts;
 mod plan;
 pub mod policies;
 pub mod recipients;
 mod refusal;
+mod rotation;
 pub mod scopes;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::Refusal;
+use crate::disks::PoolAction;
 use gemel_authentication::key::Key;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
@@ -14,9 +15,11 @@ use gemel_cluster::state::{Command, ControlState, Outcome, Rejection};
 use gemel_message::{Message, message};
 use gemel_model::facts::Facts;
 use gemel_model::impact::{Change, Consequence, Purpose, Verdict};
+use gemel_node::config::Config;
 use gemel_node::engine::{EngineReport, VolumeSnapshot};
 use gemel_node::internal_requests::PoolOutlook;
-use gemel_rpc::management::{Impact, Pool};
+use gemel_peer::quorum::QuorumStatus;
+use gemel_rpc::management::{self as messages, Impact, Member, Pool};
 
 /// A request that changes something.
 pub trait Planner {
@@ -49,6 +52,7 @@ pub struct Plan {
     is_changed: bool,
     /// What its action does, if it has one.
     action: Option<Change>,
+    pool_action: Option<PoolAction>,
     awaited: BTreeSet<VolumeId>,
     events: Vec<Event>,
     notes: Vec<Message>,
@@ -94,6 +98,16 @@ pub struct Input {
     pub outlook: Arc<PoolOutlook>,
     /// The other node's pool, if that node responds.
     pub other_pool: Option<Pool>,
+    /// The members as this node of a pair sees them, and as the other one does.
+    pub quorum: Option<Arc<QuorumStatus>>,
+    pub other_members: Vec<Member>,
+    /// What would stop with each node.
+    pub stop_warnings: BTreeMap<NodeName, Message>,
+    /// The disks that predict their own failure.
+    pub failing_paths: BTreeSet<String>,
+    /// The pool's capacity without the disks that the request names.
+    pub shrunk_capacity_bytes: Option<u64>,
+    pub config: Option<Config>,
 }
 
 /// An entry for the event log, which is written after the commit.
@@ -121,6 +135,7 @@ impl Plan {
             commands: Vec::new(),
             is_changed: false,
             action: None,
+            pool_action: None,
             awaited: BTreeSet::new(),
             events: Vec::new(),
             notes: Vec::new(),
@@ -164,6 +179,12 @@ impl Plan {
         self.action = Some(effect.unwrap_or(Change::Commands(Vec::new())));
     }
 
+    /// The same for an action that is a part of the commit.
+    pub(crate) fn change_pool(&mut self, action: PoolAction, effect: Option<Change>) {
+        self.pool_action = Some(action);
+        self.act(effect);
+    }
+
     /// Has the call return only when this node's pool has stored a volume's label, and the volume has its size.
     pub(crate) fn await_pool(&mut self, volume: VolumeId) {
         self.awaited.insert(volume);
@@ -173,7 +194,7 @@ impl Plan {
         self.events.push_mut(Event { kind, message, evidence: Vec::new(), is_warning: false })
     }
 
-    /// Adds a line that only a dry run shows.
+    /// Adds a line for a dry run, and for a response that is a [`messages::Plan`].
     pub(crate) fn note(&mut self, line: Message) {
         self.notes.push(line);
     }
@@ -225,6 +246,10 @@ impl Plan {
     /// Whether only a quorum can carry it out, or confirm that it changes nothing.
     pub fn needs_quorum(&self) -> bool {
         !self.commands.is_empty() || matches!(self.action, Some(Change::Move(..)))
+    }
+
+    pub fn pool_action(&self) -> Option<&PoolAction> {
+        self.pool_action.as_ref()
     }
 
     pub fn awaited_volumes(&self) -> Vec<VolumeId> {
@@ -293,6 +318,17 @@ impl Plan {
                 .name()
                 .to_owned(),
         }
+    }
+
+    /// The response of a call that answers with its plan.
+    pub fn description(&self, purpose: Purpose, is_dry_run: bool) -> messages::Plan {
+        if !is_dry_run {
+            return gemel_rpc::text::plan(self.notes.clone(), true);
+        }
+        let stop = self.check_consent(purpose).err().map(|_| message!("change-would-stop"));
+        let lines = self.notes.iter().cloned().chain(self.warnings(purpose)).chain(stop);
+        let Impact { verdict, claims, .. } = self.impact(purpose);
+        messages::Plan { verdict, claims, ..gemel_rpc::text::plan(lines, false) }
     }
 
     fn consequences_from(&self, purpose: Purpose, least: Verdict) -> Vec<Message> {

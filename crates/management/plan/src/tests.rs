@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use crate::disks::PoolAction;
 use crate::{Caller, LocalNode, Plan, Planner, Refusal};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
 use gemel_message::ToMessage;
 use gemel_model::facts::Facts;
+use gemel_node::engine::{DiskChange, DiskReport, DiskState};
 use gemel_rpc::management::*;
 
 const GIB: u64 = 1 << 30;
@@ -43,11 +45,15 @@ impl Site {
         self.state.apply(self.state.applied_index() + 1, command).map(drop)
     }
 
-    fn plan<P: Planner>(&self, request: &P) -> Result<Plan, Refusal> {
+    fn empty_plan(&self) -> Plan {
         let mut facts = Facts::new(Arc::new(self.state.clone()), 1000);
         facts.is_linked = true;
         let node = LocalNode { name: "a".parse().unwrap(), is_in_pair: true, has_floating_addresses: false };
-        let mut plan = Plan::new(facts, node, Caller { accepts_loss: self.accepts_loss, ..Caller::NODE });
+        Plan::new(facts, node, Caller { accepts_loss: self.accepts_loss, ..Caller::NODE })
+    }
+
+    fn plan<P: Planner>(&self, request: &P) -> Result<Plan, Refusal> {
+        let mut plan = self.empty_plan();
         request.plan(&mut plan)?;
         plan.assess()?;
         plan.check_consent(P::PURPOSE)?;
@@ -193,6 +199,51 @@ fn access() {
     assert_eq!(site.call(&allow("*", Some(false))), "changed");
     site.check([(deny("db"), "access-would-widen")]);
     Site { accepts_loss: true, ..site }.check([(deny("db"), "changed")]);
+}
+
+#[test]
+fn cluster_settings() {
+    let limit =
+        |bytes| ChangeSettingsRequest { resync_limit_bytes_per_second: Some(bytes), ..Default::default() };
+    Site::new().check([
+        (limit(0), "unchanged"),
+        (limit(1000), "resync-limit-too-low"),
+        (limit(GIB), "changed"),
+    ]);
+}
+
+#[test]
+fn disks() {
+    let disk = |slot: u8, state| DiskReport {
+        id: format!("id{slot}"),
+        path: format!("/dev/sd{slot}"),
+        slot: Some(slot),
+        state,
+        ..Default::default()
+    };
+    let fail = |name: &str, force, second| {
+        let mut plan = Site::new().empty_plan();
+        plan.input.report.pool.disks = vec![disk(0, DiskState::Ok), disk(1, second), disk(2, DiskState::Ok)];
+        plan.input.report.pool.redundancy = 1;
+        plan.input.failing_paths = ["/dev/sd1".to_owned()].into();
+        let planned = FailDiskRequest { disk: name.to_owned(), force, ..Default::default() }.plan(&mut plan);
+        match (planned, plan.pool_action()) {
+            (Err(refusal), _) => refusal.to_message().id().to_owned(),
+            (_, Some(PoolAction::Disks(DiskChange::Fail { disk, .. }))) => disk.clone(),
+            (_, other) => format!("{other:?}"),
+        }
+    };
+    for (name, force, second, expected) in [
+        ("1", false, DiskState::Ok, "id1"),
+        ("/dev/sd1", false, DiskState::Ok, "id1"),
+        ("id0", false, DiskState::Ok, "disk-fail-beside-failing-disk"),
+        ("id0", true, DiskState::Ok, "id0"),
+        ("id1", false, DiskState::Missing, "disk-already-out-of-service"),
+        ("id1", true, DiskState::Missing, "None"),
+        ("id1", true, DiskState::Spare, "disk-not-in-pool"),
+    ] {
+        assert_eq!(fail(name, force, second), expected, "{name} {force} {second:?}");
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use super::*;
 use gemel_model::conditions::escalation::escalate;
 use gemel_model::conditions::nodes::{note_differences, note_silence};
+use gemel_peer::authority::Authority;
 
 impl Call for messages::GetStatusRequest {
     const ROUTES: &[Route] =
@@ -92,7 +93,7 @@ impl Call for messages::GetClusterRequest {
 impl Call for messages::ChangeSettingsRequest {
     const ROUTES: &[Route] = &[patch("/cluster"), put("/cluster").named("put_cluster")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let limit =
@@ -107,88 +108,59 @@ impl Call for messages::ChangeSettingsRequest {
         ];
         audited(format!("cluster set{numbers}{}", switches.concat()))
     }
-
-    fn is_one_step(&self) -> bool {
-        true
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.operation.change_settings(request.into_inner()).await)
-    }
 }
 
 impl Call for messages::ReplaceMemberRequest {
     const ROUTES: &[Route] = &[post("/members/{name}/replace")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("node replace {}", self.name))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.members.replace_member(&request.into_inner().name).await)
     }
 }
 
 impl Call for messages::RemoveMemberRequest {
     const ROUTES: &[Route] = &[delete("/members/{name}")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES_MEMBER);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster remove {}", self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let name = request.into_inner().name;
-        // This node may have lost only its own link to the witness.
-        let theirs = service.ask_other(messages::GetClusterRequest {}).await.unwrap_or_default();
-        let is_own = name == service.control.core.node().as_str();
-        if !is_own && theirs.members.iter().any(|member| member.name == name && member.reachable) {
-            return Err(failed_precondition(message!("remove-member-still-reachable", name)));
-        }
-        answer(service.control.members.remove_member(&name).await)
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        plan.input.other_members =
+            service.ask_other(messages::GetClusterRequest {}).await.unwrap_or_default().members;
+        Ok(())
     }
 }
 
 impl Call for messages::SetMaintenanceRequest {
     const ROUTES: &[Route] = &[post("/nodes/{node}/maintenance")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("node maintenance {} {}", if self.on { "on" } else { "off" }, self.node))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
         service.refresh_hosts().await;
-        let mut node =
-            service.control.operation.set_maintenance(request.into_inner()).await.map_err(status)?;
-        // Only the node itself knows these.
-        let other = service.reachable_others().find(|other| other.as_str() == node.name);
-        if let Some(other) = other
-            && let Some(theirs) = service.ask(&other, messages::GetStatusRequest {}).await
-            && let Some(own) = theirs.into_inner().nodes.into_iter().find(|listed| listed.name == node.name)
-        {
-            (node.uptime_seconds, node.sessions) = (own.uptime_seconds, own.sessions);
-            (node.engine, node.portals) = (own.engine, own.portals);
-        }
-        Ok(Response::new(node))
+        let state = plan.state();
+        let warning = |node: &NodeName| (node.clone(), service.control.hosts.stop_warning(&state, node));
+        plan.input.stop_warnings = state.nodes().map(|(node, _)| warning(node)).collect();
+        Ok(())
     }
 }
 
 impl Call for messages::SetRoomRequest {
     const ROUTES: &[Route] = &[put("/members/{name}/room")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("node room {} '{}'", self.name, self.room))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        done(service.control.members.set_room(&request.into_inner()).await)
     }
 }
 
@@ -303,7 +275,7 @@ impl Call for messages::RevokeAdministratorRequest {
 impl Call for messages::RotateCaRequest {
     const ROUTES: &[Route] = &[post("/cluster/rotate-ca")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster rotate-ca{}", if self.force { " --force" } else { "" }))
@@ -314,8 +286,14 @@ impl Call for messages::RotateCaRequest {
         Some((JobKind::Rotation, ""))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.operation.rotate_ca(&service.control.config, request.into_inner()).await)
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        if let Some(pair) = &service.control.config.pair {
+            // One node must be able to open the secrets.
+            Authority::load(&pair.tls_dir, pair.cluster_uuid)
+                .map_err(|error| Refusal::Impossible(error.to_message()))?;
+        }
+        plan.input.config = Some(service.control.config.clone());
+        Ok(())
     }
 }
 

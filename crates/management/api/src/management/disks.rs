@@ -1,6 +1,7 @@
 //! The calls for disks and pools.
 
 use super::*;
+use gemel_plan::disks::absolute;
 
 impl Call for messages::ListDisksRequest {
     const ROUTES: &[Route] = &[get("/disks").list("disks", &["node", "id", "path"])];
@@ -16,23 +17,25 @@ impl Call for messages::ListDisksRequest {
 impl Call for messages::FailDiskRequest {
     const ROUTES: &[Route] = &[post("/disks/fail")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("disk fail {}{}{}", self.disk, on(&self.node), forced(self.force)))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let messages::FailDiskRequest { node, disk, .. } = request.get_ref();
-        let other = service.with_disk(&request, node, disk).await?;
-        forward_or(other, request.into_inner(), |message| service.control.disks.fail_disk(message)).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.node_with_disk(&self.node, &self.disk).await
+    }
+
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        service.control.disks.gather(plan).await
     }
 }
 
 impl Call for messages::ReplaceDiskRequest {
     const ROUTES: &[Route] = &[post("/disks/replace")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn role(&self, _: &Actor) -> Role {
         if self.force { Role::Administrator } else { Self::ROLE }
@@ -42,64 +45,73 @@ impl Call for messages::ReplaceDiskRequest {
         audited(format!("disk replace {} {}{}{}", self.disk, self.path, on(&self.node), forced(self.force)))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let messages::ReplaceDiskRequest { node, disk, .. } = request.get_ref();
-        let other = service.with_disk(&request, node, disk).await?;
-        forward_or(other, request.into_inner(), |message| service.control.disks.replace_disk(message)).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.node_with_disk(&self.node, &self.disk).await
+    }
+
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        if !self.path.is_empty() {
+            service.control.disks.check_not_source(vec![absolute(&self.path)?]).await?;
+        }
+        service.control.disks.gather(plan).await
     }
 }
 
 impl Call for messages::ChangeSpareRequest {
     const ROUTES: &[Route] = &[post("/disks/spare")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let verb = if self.keep { "add" } else { "remove" };
         audited(format!("disk spare {verb} {}{}", self.path, on(&self.node)))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let other = service.named(&request, &request.get_ref().node).await?;
-        forward_or(other, request.into_inner(), |message| service.control.disks.change_spare(message)).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.known(&self.node)
+    }
+
+    async fn gather(&self, service: &ManagementService, _: &mut Plan) -> Result<(), Refusal> {
+        if self.keep {
+            service.control.disks.check_not_source(vec![absolute(&self.path)?]).await
+        } else {
+            Ok(())
+        }
     }
 }
 
 impl Call for messages::SetRebuildPriorityRequest {
     const ROUTES: &[Route] = &[put("/pool/rebuild-priority")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("pool rebuild-priority {}{}", self.priority, on(&self.node)))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let other = service.named(&request, &request.get_ref().node).await?;
-        forward_or(other, request.into_inner(), |message| service.control.disks.set_rebuild_priority(message))
-            .await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.known(&self.node)
     }
 }
 
 impl Call for messages::CompressPoolRequest {
     const ROUTES: &[Route] = &[post("/pool/compress")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("pool compress{}", on(&self.node)))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let other = service.named(&request, &request.get_ref().node).await?;
-        forward_or(other, request.into_inner(), |_| service.control.disks.compress()).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.known(&self.node)
     }
 }
 
 impl Call for messages::ControlScrubRequest {
     const ROUTES: &[Route] = &[post("/pool/scrub")];
     const ROLE: Role = Role::Viewer;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn role(&self, _: &Actor) -> Role {
         if self.action == "status" { Self::ROLE } else { Role::Operator }
@@ -113,9 +125,16 @@ impl Call for messages::ControlScrubRequest {
         (self.action == "start").then_some((JobKind::Scrub, &self.node))
     }
 
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.known(&self.node)
+    }
+
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        if request.get_ref().action != "status" {
+            return carry_out(service, request).await;
+        }
         let other = service.named(&request, &request.get_ref().node).await?;
-        forward_or(other, request.into_inner(), |message| service.control.disks.control_scrub(message)).await
+        forward_or(other, request.into_inner(), |_| service.control.disks.scrub()).await
     }
 }
 
@@ -170,7 +189,7 @@ fn on(node: &str) -> String {
 impl Call for messages::ShrinkPoolRequest {
     const ROUTES: &[Route] = &[post("/pool/shrink")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let node = if self.node.is_empty() { String::new() } else { format!(" --node {}", self.node) };
@@ -181,8 +200,11 @@ impl Call for messages::ShrinkPoolRequest {
         Some((JobKind::Shrink, &self.node))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let other = service.named(&request, &request.get_ref().node).await?;
-        forward_or(other, request.into_inner(), |message| service.control.disks.shrink_pool(message)).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.known(&self.node)
+    }
+
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+        service.control.disks.gather_shrink(plan, &self.disks).await
     }
 }

@@ -44,19 +44,27 @@ impl ManagementService {
         node: impl Fn(&C) -> Option<NodeName>,
         here: impl Fn(C) -> F,
     ) -> Answer<C::Response> {
+        let message = request.get_ref().clone();
+        let node = move || std::future::ready(Ok(node(&message)));
         self.route_answer(request, node, |message| here(message).map(answer)).await
     }
 
-    /// The same for a call that makes its whole answer.
-    pub(super) async fn route_answer<C: Rpc, F: Future<Output = Answer<C::Response>>>(
+    /// The same for a call that makes its whole answer, and may have to ask which node that is.
+    pub(super) async fn route_answer<C, N, F>(
         &self,
         request: Request<C>,
-        node: impl Fn(&C) -> Option<NodeName>,
+        node: impl Fn() -> N,
         here: impl Fn(C) -> F,
-    ) -> Answer<C::Response> {
+    ) -> Answer<C::Response>
+    where
+        C: Rpc,
+        N: Future<Output = Result<Option<NodeName>, Status>>,
+        F: Future<Output = Answer<C::Response>>,
+    {
         let (was_forwarded, message, mut tries) = (is_forwarded(&request), request.into_inner(), 0);
         loop {
-            let other = self.forwarding_client(node(&message), was_forwarded).await?;
+            let other =
+                if was_forwarded { None } else { self.forwarding_client(node().await?, false).await? };
             tries += 1;
             let answered = match other {
                 Some(other) => message.clone().forward(other).await,
@@ -223,16 +231,10 @@ impl ManagementService {
         Ok(Some(node))
     }
 
-    /// A client for the node that has to handle a disk operation: the named node, or else the node that has the disk.
-    /// `None` if that is this node. A disk name that matches on both nodes is refused.
-    pub(super) async fn with_disk<T>(
-        &self,
-        request: &Request<T>,
-        node: &str,
-        disk: &str,
-    ) -> Result<Option<ManagementClient<Channel>>, Status> {
-        if !node.is_empty() || disk.is_empty() || is_forwarded(request) {
-            return self.named(request, node).await;
+    /// The named node, or else the node that has the disk. A disk name that matches on both nodes is refused.
+    pub(super) async fn node_with_disk(&self, node: &str, disk: &str) -> Result<Option<NodeName>, Status> {
+        if !node.is_empty() || disk.is_empty() {
+            return self.known(node);
         }
         let (listed, silent) = self.collect_disks(self.names_of_others().collect()).await?;
         let having = listed.node_with(disk).map_err(|reason| error::status(Code::InvalidArgument, reason))?;
@@ -240,7 +242,7 @@ impl ManagementService {
         match silent.filter(|_| listed.disks.iter().all(|known| known.id != disk)) {
             Some(node) => Err(failed_precondition(message!("disk-owner-unknown", node, disk))),
             // If no node has the disk, this node returns the error.
-            None => self.named(request, having.unwrap_or_default()).await,
+            None => self.known(having.unwrap_or_default()),
         }
     }
 

@@ -202,8 +202,8 @@ impl Call for messages::ClearReservationsRequest {
         tenant.own(&self.volume)
     }
 
-    fn node(&self, service: &ManagementService) -> Option<NodeName> {
-        service.control.core.primary_of(&self.volume)
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.core.primary_of(&self.volume))
     }
 
     async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
@@ -233,8 +233,8 @@ impl Call for messages::AllowAccessRequest {
     }
 
     // Only a volume's primary can clone its snapshots.
-    fn node(&self, service: &ManagementService) -> Option<NodeName> {
-        service.control.core.primary_of(self.volume.split_once('@')?.0)
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(self.volume.split_once('@').and_then(|(volume, _)| service.control.core.primary_of(volume)))
     }
 
     async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {

@@ -1,5 +1,7 @@
 //! Carries out a call that has a plan ([`Planner`]): on the right node, for real or as a dry run, and up to its response.
 
+use std::any::Any;
+
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
@@ -7,10 +9,12 @@ use super::*;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::scope::{Scope, ScopeCommand};
 use gemel_control::control::{Review, gate};
+use gemel_plan::cluster::{Maintenance, Votes};
+use gemel_plan::disks::{ChangedDisk, ChangedPool};
 use gemel_plan::hosts::access;
 use gemel_plan::hosts::reservations::Clearing;
-use gemel_plan::volumes::NewVolume;
 use gemel_plan::volumes::placement::Move;
+use gemel_plan::volumes::{NewVolume, Purged};
 use gemel_plan::{Planner, users};
 use gemel_rpc::intent;
 
@@ -32,7 +36,7 @@ pub(super) fn carry_out<C>(
     request: Request<C>,
 ) -> BoxFuture<'_, Answer<C::Response>>
 where
-    C: Call + Planner<Outcome: Finish<C::Response>>,
+    C: Call<Response: Default> + Planner<Outcome: Finish<C::Response>>,
 {
     Box::pin(async move {
         let caller = caller_of(&request);
@@ -41,23 +45,27 @@ where
         let new_entry = request.extensions().get::<NewEntry>().cloned().zip(caller.scope.as_ref());
         let own = new_entry.map(|(NewEntry(entry), scope)| ScopeCommand::Own { entry, label: scope.label() });
         let here = |message: C| run_here(service, message, &caller, own.clone(), is_direct);
-        service.route_answer(request, |message| message.node(service), here).await
+        let message = request.get_ref().clone();
+        service.route_answer(request, || message.node(service), here).await
     })
 }
 
 async fn run_here<C>(
     service: &ManagementService,
-    request: C,
+    mut request: C,
     caller: &Caller,
     own: Option<ScopeCommand>,
     is_direct: bool,
 ) -> Answer<C::Response>
 where
-    C: Call + Planner<Outcome: Finish<C::Response>>,
+    C: Call<Response: Default> + Planner<Outcome: Finish<C::Response>>,
 {
+    // Such a request is answered with its plan.
+    let is_own_dry_run = intent::dry_run_field(&mut request).is_some_and(|field| *field);
+    let is_dry_run = is_own_dry_run || intent::is_dry_run();
     let (purpose, request, own) = (<C as Planner>::PURPOSE, &request, &own);
     let facts = || service.facts().boxed();
-    let review = is_direct.then(|| Review { purpose, is_dry_run: intent::is_dry_run(), facts: &facts });
+    let review = (is_direct || is_own_dry_run).then_some(Review { purpose, is_dry_run, facts: &facts });
     let attempt = |mut plan: Plan| async move {
         let outcome = gate::aside(request.gather(service, &mut plan)).await.and_then(|()| {
             own.clone().map(|own| plan.apply(Command::Scopes(own))).transpose()?;
@@ -67,7 +75,7 @@ where
     };
     let (plan, outcome) = match service.control.commits.run(caller, review.as_ref(), attempt).await {
         // It may repeat a removal that was not confirmed.
-        Err(refusal @ Refusal::NotFound(_)) if C::CHANGES_ACCESS && !intent::is_dry_run() => {
+        Err(refusal @ Refusal::NotFound(_)) if C::CHANGES_ACCESS && !is_dry_run => {
             return service.confirm_access().await.and(Err(status(refusal)));
         }
         committed => committed.map_err(status)?,
@@ -76,13 +84,17 @@ where
         let act = request.audit().unwrap_or_default();
         return intent::end_with(messages::Impact { act, ..plan.impact(purpose) }).await;
     }
-    let warnings = plan.warnings(purpose);
-    drop(plan);
     if C::CHANGES_ACCESS {
         service.confirm_access().await?;
     }
-    let mut response = Response::new(outcome.finish(service).await?);
-    gemel_rpc::warnings::attach(&mut response, warnings);
+    let mut response =
+        Response::new(if is_dry_run { C::Response::default() } else { outcome.finish(service).await? });
+    if let Some(description) = (response.get_mut() as &mut dyn Any).downcast_mut() {
+        *description = plan.description(purpose, is_dry_run);
+    }
+    if !is_dry_run {
+        gemel_rpc::warnings::attach(&mut response, plan.warnings(purpose));
+    }
     Ok(response)
 }
 
@@ -171,5 +183,53 @@ impl Finish<messages::ClearReservationsResponse> for Clearing {
             service.control.hosts.clear_reservations(id, volume).await.map_err(status)?;
         }
         Ok(messages::ClearReservationsResponse {})
+    }
+}
+
+impl Finish<messages::PurgeVolumeResponse> for Purged {
+    async fn finish(self, service: &ManagementService) -> Result<messages::PurgeVolumeResponse, Status> {
+        service.control.volumes.free_purged().await.map_err(status)?;
+        Ok(messages::PurgeVolumeResponse {})
+    }
+}
+
+impl Finish<messages::Disk> for ChangedDisk {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Disk, Status> {
+        service.control.disks.changed_disk(self).await.map_err(status)
+    }
+}
+
+impl Finish<messages::Pool> for ChangedPool {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Pool, Status> {
+        service.control.disks.pool().await.map_err(status)
+    }
+}
+
+impl Finish<messages::Scrub> for ChangedPool {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Scrub, Status> {
+        Ok(service.control.disks.pool().await.map_err(status)?.scrub.unwrap_or_default())
+    }
+}
+
+impl Finish<messages::Cluster> for Votes {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Cluster, Status> {
+        service.control.members.change_votes(self).await.map_err(status)?;
+        Ok(service.control.members.cluster())
+    }
+}
+
+impl Finish<messages::Node> for Maintenance {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Node, Status> {
+        let other = self.node.clone();
+        let mut node = service.control.operation.await_maintenance(self).await.map_err(status)?;
+        // Only the node itself knows these.
+        if service.control.core.is_reachable(&other)
+            && let Some(theirs) = service.ask(&other, messages::GetStatusRequest {}).await
+            && let Some(own) = theirs.into_inner().nodes.into_iter().find(|listed| listed.name == node.name)
+        {
+            (node.uptime_seconds, node.sessions) = (own.uptime_seconds, own.sessions);
+            (node.engine, node.portals) = (own.engine, own.portals);
+        }
+        Ok(node)
     }
 }

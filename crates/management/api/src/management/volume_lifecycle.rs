@@ -100,7 +100,7 @@ impl Call for messages::UndeleteVolumeRequest {
 impl Call for messages::PurgeVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/purge")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume purge {}", self.name))
@@ -108,10 +108,6 @@ impl Call for messages::PurgeVolumeRequest {
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.deletion(tenant.deleted_volume(&self.name)?, false)
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        done(service.control.volumes.purge_volume(&request.into_inner().name).await)
     }
 }
 

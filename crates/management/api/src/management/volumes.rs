@@ -43,9 +43,9 @@ impl Call for messages::CreateVolumeRequest {
         check_may_limit(service, caller.role, &messages::SetVolumeRequest { name, ..properties_of(self) })
     }
 
-    fn node(&self, service: &ManagementService) -> Option<NodeName> {
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
         let known = service.control.core.primary_of(&self.name).filter(|_| self.if_not_exists);
-        known.or_else(|| self.primary.parse().ok()).filter(|_| self.local || self.mirrored == Some(false))
+        Ok(known.or_else(|| self.primary.parse().ok()).filter(|_| self.local || self.mirrored == Some(false)))
     }
 
     async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
@@ -181,8 +181,8 @@ impl Call for messages::SetVolumeRequest {
         check_may_limit(service, caller.role, self)
     }
 
-    fn node(&self, service: &ManagementService) -> Option<NodeName> {
-        service.control.core.primary_of(&self.name)
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.core.primary_of(&self.name))
     }
 
     async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
@@ -241,8 +241,8 @@ impl Call for messages::ResizeVolumeRequest {
         tenant.sized(&self.name, self.size_bytes)
     }
 
-    fn node(&self, service: &ManagementService) -> Option<NodeName> {
-        service.control.core.primary_of(&self.name)
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.core.primary_of(&self.name))
     }
 }
 
@@ -260,8 +260,8 @@ impl Call for messages::RenameVolumeRequest {
         tenant.own(&self.name)
     }
 
-    fn node(&self, service: &ManagementService) -> Option<NodeName> {
-        service.control.core.primary_of(&self.name)
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.core.primary_of(&self.name))
     }
 }
 
@@ -278,8 +278,8 @@ impl Call for messages::MoveVolumeRequest {
         tenant.own(&self.name)
     }
 
-    fn node(&self, service: &ManagementService) -> Option<NodeName> {
-        service.control.core.primary_of(&self.name)
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.core.primary_of(&self.name))
     }
 }
 

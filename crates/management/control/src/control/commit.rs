@@ -21,6 +21,8 @@ use gemel_message::{ToMessage, message};
 use gemel_model::facts::Facts;
 use gemel_model::impact::{Change, Purpose};
 use gemel_node::engine::{EngineError, Request};
+use gemel_peer::quorum::QuorumHandle;
+use gemel_plan::disks::PoolAction;
 use gemel_plan::{Caller, LocalNode, Plan};
 use gemel_rpc::intent;
 
@@ -95,11 +97,13 @@ impl Commits {
         let mut facts = Facts::new(self.core.state(), now_ms());
         facts.is_linked = self.core.are_all_reachable();
         let (name, is_in_pair) = (self.core.node.clone(), self.core.quorum().is_some());
-        Plan::new(
+        let mut plan = Plan::new(
             facts,
             LocalNode { name, is_in_pair, has_floating_addresses: self.has_floating_addresses },
             caller,
-        )
+        );
+        plan.input.quorum = self.core.quorum().map(QuorumHandle::status);
+        plan
     }
 
     /// Lets an empty plan read and compare secrets. One that cannot be opened differs from every other one.
@@ -130,7 +134,13 @@ impl Commits {
             Some(Review { is_dry_run: true, .. }) if plan.needs_quorum() && !self.has_quorum() => {
                 return Err(ProposalError::NotProposed.into());
             }
-            Some(review @ Review { is_dry_run: true, .. }) => return self.assess(plan, review).await,
+            Some(review @ Review { is_dry_run: true, .. }) => {
+                // A real change is checked while it is made.
+                if let Some(PoolAction::Disks(change)) = plan.pool_action() {
+                    self.data_plane.ask(|reply| Request::CheckDisks(change.clone(), reply)).await?;
+                }
+                return self.assess(plan, review).await;
+            }
             Some(review) => {
                 self.core.claims.lock().extend(claim.as_ref().map(Arc::downgrade));
                 if !review.purpose.intends_all() {
@@ -145,6 +155,26 @@ impl Commits {
         if plan.needs_quorum() {
             self.prepare(&plan.facts.state, &commands).await?;
             self.commit(revision, commands).await?;
+        }
+        match plan.pool_action().cloned() {
+            Some(action) => self.change_pool(action).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn change_pool(&self, action: PoolAction) -> Result<(), Refusal> {
+        match action {
+            PoolAction::Disks(change) => {
+                self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?
+            }
+            PoolAction::Compress => {
+                self.data_plane.catch_up().await?;
+                self.data_plane.ask(Request::Compress).await?;
+            }
+            PoolAction::Shrink(slots) => {
+                self.data_plane.ask(|reply| Request::ShrinkPool(slots, false, reply)).await?;
+                self.core.set_ending(gemel_jobs::JobKind::Shrink, self.core.node.as_str(), "done");
+            }
         }
         Ok(())
     }
@@ -186,11 +216,14 @@ impl Commits {
 
     async fn commit(&self, revision: u64, commands: Vec<Command>) -> Result<(), Refusal> {
         self.note_clones(&commands, true);
-        let entry = match self.core.state().counts_revisions() {
-            true => Command::Commit { revision, commands: commands.clone() },
-            false => Command::Batch(commands.clone()),
+        let (state, batch) = (self.core.state(), Command::Batch(commands.clone()));
+        let entries = match state.counts_revisions() {
+            true => vec![Command::Commit { revision, commands: commands.clone() }],
+            false if state.check_format(&batch).is_ok() => vec![batch],
+            // A stored format may have no batches, and cannot be raised until a lost member is removed.
+            false => commands.clone(),
         };
-        match aside(self.core.change(entry)).await {
+        match aside(self.core.apply(entries)).await {
             Err(Refusal::Unknown(error)) => Err(Refusal::Unknown(match commands.last() {
                 Some(Command::ResizeVolume { name, size_bytes, .. }) => {
                     message!("resize-outcome-unknown", error, volume = name, bytes = size_bytes)

@@ -242,7 +242,7 @@ impl Control {
             started: Instant::now(),
             observed: monitor::Observed::load(&core),
         });
-        let operation = Arc::new(Operation::new(&core, &data_plane, &members, &hosts, &monitor));
+        let operation = Arc::new(Operation::new(&core, &data_plane, &hosts, &monitor));
         Ok(Self {
             core,
             secrets,

@@ -147,11 +147,13 @@ fn a_hung_data_plane_gives_last_known_disks_but_no_stale_pool() {
 fn scrub_status_does_not_wait_for_the_data_plane_but_scrub_start_does() {
     let place = tempfile::tempdir().unwrap();
     let (control, _requests, _writer, runtime) = node(place.path());
-    let scrub = |action: &str| {
-        let request = messages::ControlScrubRequest { action: action.to_owned(), ..Default::default() };
-        tokio::time::timeout(2 * REPORT_TIMEOUT, control.disks.control_scrub(request))
-    };
-    let (status, start) = runtime.block_on(async { tokio::join!(scrub("status"), scrub("start")) });
+    let request = messages::ControlScrubRequest { action: "start".to_owned(), ..Default::default() };
+    let (status, start) = runtime.block_on(async {
+        tokio::join!(
+            tokio::time::timeout(2 * REPORT_TIMEOUT, control.disks.scrub()),
+            tokio::time::timeout(2 * REPORT_TIMEOUT, control.commits.carry_out(|plan| request.plan(plan)))
+        )
+    });
     assert!(matches!(status, Ok(Err(Refusal::Silent(_)))));
     assert!(start.is_err(), "it is not known whether the scrub has started");
 }

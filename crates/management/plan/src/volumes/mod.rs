@@ -1,4 +1,4 @@
-//! Volumes: creating, resizing, renaming, undeleting and detaching them.
+//! Volumes: creating, resizing, renaming, undeleting, purging and detaching them.
 
 pub mod placement;
 mod protection;
@@ -10,10 +10,11 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::deletion::RETIRED_LABEL;
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
-use gemel_message::{argument, message};
+use gemel_message::{Message, argument, message};
 use gemel_model::impact::{Effect, Purpose};
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show as show_size;
+use gemel_rpc::time::show_seconds;
 
 /// A volume that hosts must be able to use before the call is answered.
 pub struct NewVolume {
@@ -21,6 +22,9 @@ pub struct NewVolume {
     /// False if it has existed before.
     pub is_created: bool,
 }
+
+/// The pool has to free a volume before the call is answered.
+pub struct Purged;
 
 impl Planner for messages::CreateVolumeRequest {
     // With `if_not_exists`, it changes the settings of an existing volume.
@@ -123,6 +127,28 @@ impl Planner for messages::UndeleteVolumeRequest {
     }
 }
 
+impl Planner for messages::PurgeVolumeRequest {
+    const PURPOSE: Purpose = Purpose::REMOVES;
+    type Outcome = Purged;
+
+    fn plan(&self, plan: &mut Plan) -> Result<Purged, Refusal> {
+        let (volume, state): (VolumeName, _) = (self.name.parse()?, plan.state());
+        let record =
+            state.deleted_volume(&volume).ok_or_else(|| Rejection::NoDeletedVolume(volume.clone()))?;
+        let obstacle =
+            if let Some(until_ms) = state.retained(record.id).and_then(|kept| kept.protected_until_ms) {
+                message!("deleted-volume-protected", volume, until = show_seconds(until_ms))
+            } else if let Some(clone) = state.descendant_in_use(record.id) {
+                message!("deleted-volume-needed", volume, clone = clone.name)
+            } else if state.may_be_needed(record.id) {
+                message!("deleted-volume-may-be-needed", volume)
+            } else {
+                return purge(plan, record, &message!("purge-reason-request"));
+            };
+        Err(Refusal::Impossible(obstacle))
+    }
+}
+
 impl Planner for messages::DetachCloneRequest {
     type Outcome = VolumeId;
 
@@ -158,6 +184,18 @@ pub fn resize(plan: &mut Plan, name: &str, size_bytes: u64, may_shrink: bool) ->
     Ok(record.id)
 }
 
+/// Purges a volume, unless it has been undeleted since this record was read.
+///
+/// # Errors
+/// If it is still needed.
+pub fn purge(plan: &mut Plan, record: &VolumeRecord, reason: &Message) -> Result<Purged, Refusal> {
+    let (volume, deleted_unix_ms) = (&record.name, record.deleted_unix_ms.unwrap_or_default());
+    if plan.apply(Command::PurgeDeletedVolume { volume: record.id, deleted_unix_ms })? {
+        plan.log("volume-purged", message!("volume-purged", volume, reason)).with("volume", volume);
+    }
+    Ok(Purged)
+}
+
 /// Refuses if only replication may change the volume.
 ///
 /// # Errors
@@ -189,6 +227,11 @@ pub fn identity(state: &ControlState, record: &VolumeRecord) -> messages::Volume
     // Multipath prefixes the designator's type, which is 3 for NAA.
     let (wwid, naa) = (format!("3{digits}"), format!("naa.{digits}"));
     messages::Volume { target: state.target_of(record), wwid, naa, ..messages::Volume::default() }
+}
+
+/// The mirrored volumes whose data hosts can read.
+pub fn mirrored(state: &ControlState) -> impl Iterator<Item = &VolumeRecord> {
+    state.volumes_in_use().filter(|record| record.redundancy == Redundancy::Mirrored)
 }
 
 /// Whether a node stores the volume.

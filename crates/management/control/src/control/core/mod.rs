@@ -16,20 +16,20 @@ use crate::opaque::Opaque;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::host::HostCommand;
-use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection, VolumeKind};
 use gemel_jobs::JobKind;
 use gemel_message::{Message, message};
 use gemel_model::conditions::members::is_in_service;
 use gemel_model::impact::Change;
-use gemel_node::engine::{DiskReport, DiskState, EngineReport, VolumeSpec};
+use gemel_node::engine::VolumeSpec;
 use gemel_node::event_log::EventReporter;
 use gemel_node::remembered::Remembered;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::volume_spec::volume_spec;
 use gemel_peer::quorum::{PeerStatus, QuorumHandle};
 use gemel_plan::volumes::{check_not_replica, check_writable};
-pub(super) use gemel_plan::{changed, clamp, volumes::has_copy};
+pub(super) use gemel_plan::{changed, clamp, volumes::has_copy, volumes::mirrored};
 
 /// The control state, and what every change of it needs.
 pub struct Core {
@@ -365,20 +365,6 @@ impl Core {
         }
         Ok(record)
     }
-}
-
-pub(super) fn find<'a>(report: &'a EngineReport, disk: &str) -> Result<&'a DiskReport, Refusal> {
-    let is_it = |known: &&DiskReport| {
-        let is_place = known.slot.is_some_and(|slot| slot.to_string() == disk);
-        known.state != DiskState::Spare && (known.id == disk || known.path == disk || is_place)
-    };
-    let found = report.pool.disks.iter().find(is_it);
-    found.ok_or_else(|| Refusal::NotFound(message!("disk-not-in-pool", disk)))
-}
-
-/// The mirrored volumes whose data hosts can read.
-pub(super) fn mirrored(state: &ControlState) -> impl Iterator<Item = &VolumeRecord> {
-    state.volumes_in_use().filter(|record| record.redundancy == Redundancy::Mirrored)
 }
 
 const MAX_ENDINGS: usize = 1024;

@@ -1,11 +1,12 @@
 //! Pool expansion and the volumes' tier policies: validates the requests, and converts the data plane's answers to
 //! protocol messages. The data plane decides whether the disks are suitable.
 
-use super::{Disks, absolute};
+use super::Disks;
 use crate::control::Refusal;
 use crate::control::gate::warn;
 use gemel_message::message;
 use gemel_node::engine::{DiskReport, DiskState, ExpandRequest, FastTierReport, Request};
+use gemel_plan::disks::absolute;
 use gemel_rpc::management as messages;
 
 impl Disks {

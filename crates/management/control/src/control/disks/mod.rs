@@ -1,16 +1,15 @@
-//! Commands for disks, spares and the pool scrub, and the alerts about failing disks.
+//! Shows this node's pool and disks, and replaces failing ones.
 
 mod compression;
 mod expansion;
 mod performance;
 pub(super) mod pool;
-mod shrink;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::Refusal;
-use super::core::{Core, find};
+use super::core::Core;
 use super::data_plane::DataPlane;
 use super::disks::pool::scrub_message;
 use crate::disk_health::{Health, HealthByPath};
@@ -19,14 +18,11 @@ use gemel_base::sync::Mutex;
 use gemel_message::{Message, message};
 use gemel_model::conditions::replaced_by;
 use gemel_model::conditions::troubles::Trouble;
-use gemel_model::failure::Failure;
-use gemel_model::impact::Change;
-use gemel_node::engine::{
-    DiskChange, DiskReport, DiskState, EngineReport, PoolReport, RebuildReport, Request,
-};
+use gemel_node::engine::{DiskChange, DiskReport, DiskState, PoolReport, RebuildReport, Request};
+use gemel_plan::Plan;
+use gemel_plan::disks::{ChangedDisk, leaving_slots};
 use gemel_rpc::management as messages;
 use gemel_rpc::text::encode;
-use gemel_store_api::pool::RebuildPriority;
 
 /// This node's pool and its disks.
 pub struct Disks {
@@ -61,80 +57,8 @@ impl Disks {
         Ok(disks)
     }
 
-    /// Takes a disk out of service. For a disk that is to replace a working one, that cancels the replacement.
-    pub async fn fail_disk(&self, request: messages::FailDiskRequest) -> Result<messages::Disk, Refusal> {
-        let _change_lock = self.core.change_lock().await;
-        let before = self.data_plane.report().await?;
-        let disk = find(&before, &request.disk)?;
-        let id = &disk.id;
-        if replaced_by(&before.pool, disk).is_some() {
-            return self.cancel_replacement(&before, &request.disk).await;
-        }
-        if matches!(disk.state, DiskState::Failed | DiskState::Missing) {
-            let already = message!("disk-already-out-of-service", disk = request.disk, reason = disk.reason);
-            return if request.force {
-                Ok(self.disk_message(disk))
-            } else {
-                Err(Refusal::Impossible(already))
-            };
-        }
-        if let Some(other) = self.failing_beside(&before.pool, disk).filter(|_| !request.force) {
-            let (disk, other, path) = (request.disk, other.slot.unwrap_or_default(), &other.path);
-            return Err(Refusal::Impossible(message!("disk-fail-beside-failing-disk", disk, other, path)));
-        }
-        let change = DiskChange::Fail { disk: id.clone(), force: request.force };
-        self.check_in_dry_run(&change).await?;
-        self.core.approve(Change::Fail(vec![Failure::Disk(self.core.node.clone(), id.clone())])).await?;
-        self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
-        self.core.events.log_warning(
-            "disk-failed-by-administrator",
-            message!("disk-failed-on-request", disk = id),
-            &[],
-        );
-        // A spare may already have taken the slot, and the pool no longer lists the failed disk.
-        let failed = DiskReport { state: DiskState::Failed, rebuild: None, ..disk.clone() };
-        let after = self.data_plane.report().await?;
-        Ok(self.disk_message(find(&after, id).unwrap_or(&failed)))
-    }
-
-    /// Ends the replacement in the slot of `disk`, which may be the old or the new one. Returns the new one.
-    async fn cancel_replacement(&self, report: &EngineReport, disk: &str) -> Result<messages::Disk, Refusal> {
-        let (pool, slot) = (&report.pool, find(report, disk)?.slot);
-        let mut in_slot = pool.disks.iter().filter(|new| new.slot == slot);
-        let (old, new) = in_slot
-            .find_map(|new| Some((replaced_by(pool, new)?, new)))
-            .ok_or_else(|| Refusal::Impossible(message!("disk-not-being-replaced", disk)))?;
-        let change = DiskChange::Replace { disk: Some(new.id.clone()), path: PathBuf::new(), force: false };
-        self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
-        let reason = message!("disk-replacement-cancelled", old = old.path);
-        self.core.events.log_info("disk-replacement-cancelled", reason.clone(), &[]);
-        Ok(self.disk_message(&DiskReport { state: DiskState::Failed, rebuild: None, reason, ..new.clone() }))
-    }
-
-    /// Another failing disk of the same tier, if no parity would be left for its bad blocks without `disk`.
-    fn failing_beside<'a>(&self, pool: &'a PoolReport, disk: &DiskReport) -> Option<&'a DiskReport> {
-        let is_failing = |other: &&DiskReport| {
-            (other.state, other.is_fast) == (DiskState::Ok, disk.is_fast)
-                && other.id != disk.id
-                && matches!(self.health_of(other), Some(Health::Failing(_)))
-        };
-        let failing = Vec::from_iter(pool.disks.iter().filter(is_failing));
-        failing
-            .first()
-            .copied()
-            .filter(|_| disk.state == DiskState::Ok && failing.len() >= pool.redundancy as usize)
-    }
-
-    /// A real change is checked while it is made.
-    async fn check_in_dry_run(&self, change: &DiskChange) -> Result<(), Refusal> {
-        if gemel_rpc::intent::is_dry_run() {
-            self.data_plane.ask(|reply| Request::CheckDisks(change.clone(), reply)).await?;
-        }
-        Ok(())
-    }
-
     /// Refuses disks that a migration still reads.
-    async fn check_not_source(&self, paths: Vec<PathBuf>) -> Result<(), Refusal> {
+    pub async fn check_not_source(&self, paths: Vec<PathBuf>) -> Result<(), Refusal> {
         let state = self.core.state();
         let checked = tokio::task::spawn_blocking(move || gemel_source::check_unused(&state, &paths)).await;
         checked.map_err(|error| Refusal::Broken(Message::plain(error)))?.map_err(Refusal::Impossible)
@@ -182,93 +106,46 @@ impl Disks {
         retired.is_ok()
     }
 
-    /// Replaces a disk, either one that is out of service or a working one that is to be removed.
-    pub async fn replace_disk(
-        &self,
-        request: messages::ReplaceDiskRequest,
-    ) -> Result<messages::Disk, Refusal> {
-        let _change_lock = self.core.change_lock().await;
-        if request.path.is_empty() && !request.disk.is_empty() {
-            return self.cancel_replacement(&*self.data_plane.report().await?, &request.disk).await;
-        }
-        let path = absolute(&request.path)?;
-        let mut old = None;
-        self.check_not_source(vec![path.clone()]).await?;
-        if !request.disk.is_empty() {
-            let before = self.data_plane.report().await?;
-            old = Some(find(&before, &request.disk)?.id.clone());
-        }
-        let change = DiskChange::Replace { disk: old, path: path.clone(), force: request.force };
-        self.check_in_dry_run(&change).await?;
-        self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
-        let report = self.data_plane.report().await?;
-        // Only a former member that has found its slot taken is not listed.
-        let reason = message!("disk-former-member-is-read");
-        let former = DiskReport {
-            path: request.path.clone(),
-            state: DiskState::Failed,
-            reason,
-            ..DiskReport::default()
-        };
-        let is_it = |disk: &&DiskReport| std::path::Path::new(&disk.path) == path;
-        let successor = || {
-            report
-                .pool
-                .disks
-                .iter()
-                .find(|disk| !request.disk.is_empty() && replaced_by(&report.pool, disk).is_some())
-        };
-        Ok(self.disk_message(report.pool.disks.iter().find(is_it).or_else(successor).unwrap_or(&former)))
+    /// Gives a plan the pool's disks and their health.
+    pub async fn gather(&self, plan: &mut Plan) -> Result<(), Refusal> {
+        plan.input.report = self.data_plane.report().await?;
+        let health = self.disk_health.lock();
+        let failing = health.iter().filter(|(_, health)| matches!(health, Health::Failing(_)));
+        plan.input.failing_paths = failing.map(|(path, _)| path.clone()).collect();
+        Ok(())
     }
 
-    /// Adds or removes a spare.
-    pub async fn change_spare(
-        &self,
-        request: messages::ChangeSpareRequest,
-    ) -> Result<messages::Pool, Refusal> {
-        let path = absolute(&request.path)?;
-        if request.keep {
-            self.check_not_source(vec![path.clone()]).await?;
-        }
-        let change = if request.keep { DiskChange::AddSpare(path) } else { DiskChange::RemoveSpare(path) };
-        self.check_in_dry_run(&change).await?;
-        self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
-        self.pool().await
+    /// The same, and what the pool would be without these disks.
+    pub async fn gather_shrink(&self, plan: &mut Plan, disks: &[String]) -> Result<(), Refusal> {
+        self.gather(plan).await?;
+        let slots = leaving_slots(plan, disks)?;
+        plan.input.shrunk_capacity_bytes =
+            Some(self.data_plane.ask(|reply| Request::ShrinkPool(slots, true, reply)).await?);
+        Ok(())
     }
 
-    pub async fn set_rebuild_priority(
-        &self,
-        request: messages::SetRebuildPriorityRequest,
-    ) -> Result<messages::Pool, Refusal> {
-        let priority = match request.priority.as_str() {
-            "low" => RebuildPriority::Low,
-            "normal" => RebuildPriority::Normal,
-            "high" => RebuildPriority::High,
-            priority => return Err(Refusal::Invalid(message!("rebuild-priority-invalid", priority))),
-        };
-        self.data_plane.ask(|reply| Request::ChangeDisks(DiskChange::SetPriority(priority), reply)).await?;
-        self.pool().await
-    }
-
-    /// Starts or stops a scrub, and returns its status.
-    pub async fn control_scrub(
-        &self,
-        request: messages::ControlScrubRequest,
-    ) -> Result<messages::Scrub, Refusal> {
-        let change = match request.action.as_str() {
-            "start" => Some(DiskChange::StartScrub),
-            "stop" => Some(DiskChange::StopScrub),
-            "status" => None,
-            action => return Err(Refusal::Invalid(message!("scrub-action-invalid", action))),
-        };
-        let report = match change {
-            Some(change) => {
-                self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?;
-                self.data_plane.report().await?
+    /// The disk that a plan has changed, as it is now.
+    pub async fn changed_disk(&self, changed: ChangedDisk) -> Result<messages::Disk, Refusal> {
+        let pool = self.data_plane.report().await?.pool;
+        let (listed, otherwise) = match changed {
+            ChangedDisk::Out(disk) => {
+                (pool.disks.iter().find(|listed| listed.id == disk.id && listed.slot.is_some()), disk)
             }
-            None => self.data_plane.current_report().await?,
+            ChangedDisk::New { path, has_predecessor } => {
+                let is_successor = |disk: &&DiskReport| has_predecessor && replaced_by(&pool, disk).is_some();
+                let at_path = pool.disks.iter().find(|disk| std::path::Path::new(&disk.path) == path);
+                // Only a former member that has found its slot taken is not listed.
+                let (path, reason) = (path.display().to_string(), message!("disk-former-member-is-read"));
+                let former = DiskReport { path, state: DiskState::Failed, reason, ..DiskReport::default() };
+                (at_path.or_else(|| pool.disks.iter().find(is_successor)), former)
+            }
         };
-        Ok(scrub_message(&self.core.node, &report.pool))
+        Ok(self.disk_message(listed.unwrap_or(&otherwise)))
+    }
+
+    /// The pool's scrub. Does not wait for a hung data plane.
+    pub async fn scrub(&self) -> Result<messages::Scrub, Refusal> {
+        Ok(scrub_message(&self.core.node, &self.data_plane.current_report().await?.pool))
     }
 
     /// The protocol message for a disk.
@@ -347,12 +224,4 @@ fn rebuild_message(rebuild: RebuildReport) -> messages::Rebuild {
         bytes_per_second: rebuild.bytes_per_second,
         remaining_seconds: rebuild.remaining.map(|remaining| remaining.as_secs()),
     }
-}
-
-fn absolute(path: &str) -> Result<PathBuf, Refusal> {
-    let path = PathBuf::from(path);
-    if path.is_absolute() {
-        return Ok(path);
-    }
-    Err(Refusal::Invalid(message!("disk-path-not-absolute", path = path.display())))
 }

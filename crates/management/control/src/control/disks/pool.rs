@@ -23,7 +23,7 @@ impl Disks {
     }
 
     /// The node's pool, for a caller that has just changed it. Waits for the data plane without a timeout.
-    pub(super) async fn pool(&self) -> Result<messages::Pool, Refusal> {
+    pub async fn pool(&self) -> Result<messages::Pool, Refusal> {
         let report = self.data_plane.report().await?;
         Ok(self.core.look(|state| self.pool_message(state, &report.pool)))
     }

@@ -243,7 +243,7 @@ impl Hosts {
     }
 
     /// What would stop with `node`. Empty if it can be switched off safely.
-    pub(super) fn stop_warning(&self, state: &ControlState, node: &NodeName) -> Message {
+    pub fn stop_warning(&self, state: &ControlState, node: &NodeName) -> Message {
         let only_here = state.live_volumes().filter(|record| record.in_sync.iter().eq([node]));
         let volumes: Vec<String> = only_here.map(|record| record.name.to_string()).collect();
         let data = if !state.nodes().any(|(other, _)| other != node && self.core.is_reachable(other)) {

@@ -13,13 +13,12 @@ use super::core::Core;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::node::KeyFingerprint;
-use gemel_cluster::state::replication::ReplicationCommand;
-use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
 use gemel_model::conditions::members::{link_fault, member_name, silent_addresses};
 use gemel_peer::health::BadLink;
 use gemel_peer::quorum::{PeerStatus, QuorumStatus};
+use gemel_plan::cluster::{Votes, has_vote};
 use gemel_rpc::management as messages;
 use gemel_rpc::management::{NodeState, WitnessState};
 use gemel_rpc::text::encode;
@@ -98,36 +97,35 @@ impl Members {
         }
     }
 
-    /// Accepts a member's current incarnation in place of the one that was lost.
-    pub async fn replace_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
-        let name: NodeName = name.parse()?;
-        let quorum =
-            self.core.quorum().ok_or_else(|| Refusal::Impossible(message!("single-node-has-no-members")))?;
-        let status = quorum.status();
-        let peer = status.peers.iter().find(|peer| peer.name == name);
-        let peer = peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name)))?;
-        let Some(member) = peer.member.filter(|_| peer.is_reachable) else {
-            return Err(Refusal::Impossible(message!(
-                "replace-member-unreachable",
-                name,
-                reason = peer.reason
-            )));
-        };
-        gemel_rpc::intent::before_change().await;
-        let is_accepted = |status: &QuorumStatus| {
-            status.view.voters.contains_key(&member) && !status.view.is_changing_voters
-        };
-        if is_accepted(&status) {
-            return Ok(self.cluster());
+    /// Changes the voters as a plan says.
+    pub async fn change_votes(&self, votes: Votes) -> Result<(), Refusal> {
+        match (self.core.quorum(), votes) {
+            (Some(quorum), Votes::Replace(name, member)) => {
+                let is_accepted = |status: &QuorumStatus| has_vote(status, member);
+                if !quorum
+                    .request_until(MEMBERSHIP_TIMEOUT, || quorum.replace_member(name.clone()), is_accepted)
+                    .await
+                {
+                    return Err(Refusal::Impossible(message!("replace-member-timed-out", name)));
+                }
+                self.core.events.log_warning("member-replaced", message!("member-replaced", name), &[]);
+            }
+            (Some(quorum), Votes::Remove(name)) => {
+                let is_gone = |status: &QuorumStatus| {
+                    status.view.voters.values().all(|seat| seat != name.as_str())
+                        && !status.view.is_changing_voters
+                };
+                if !quorum
+                    .request_until(MEMBERSHIP_TIMEOUT, || quorum.remove_member(name.clone()), is_gone)
+                    .await
+                {
+                    return Err(Refusal::Impossible(message!("remove-member-incomplete", name)));
+                }
+                self.core.events.log_warning("member-removed", message!("member-removed", name), &[]);
+            }
+            _ => {}
         }
-        if !quorum
-            .request_until(MEMBERSHIP_TIMEOUT, || quorum.replace_member(name.clone()), is_accepted)
-            .await
-        {
-            return Err(Refusal::Impossible(message!("replace-member-timed-out", name)));
-        }
-        self.core.events.log_warning("member-replaced", message!("member-replaced", name), &[]);
-        Ok(self.cluster())
+        Ok(())
     }
 
     /// Records a member's new key, after which the machine that held its slot is refused. A machine that is not a
@@ -150,61 +148,6 @@ impl Members {
             return Err(Refusal::Impossible(message!("join-needs-quorum", node = self.core.node)));
         }
         self.core.change(Command::SetKey { node, key, is_first: false }).await.map(drop)
-    }
-
-    /// Removes a node or the witness that is permanently lost. It loses its vote, and its certificate is revoked.
-    pub async fn remove_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
-        let name: NodeName = name.parse()?;
-        let quorum =
-            self.core.quorum().ok_or_else(|| Refusal::Impossible(message!("single-node-has-no-members")))?;
-        if name == self.core.node {
-            return Err(Refusal::Impossible(message!("remove-member-is-self", name)));
-        }
-        let status = quorum.status();
-        let peer = status.peers.iter().find(|peer| peer.name == name);
-        let peer = peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name)))?;
-        // This node may have lost only its own link to the other one.
-        if peer.is_reachable || peer.kind == SeatKind::Node && self.core.witness_reaches_other_node() {
-            return Err(Refusal::Impossible(message!("remove-member-still-reachable", name)));
-        }
-        if peer.kind == SeatKind::Node {
-            super::gate::warn(message!("remove-member-stops-creation", name));
-        }
-        let is_other_gone = status.peers.iter().any(|other| other.name != name && !other.is_reachable);
-        if is_other_gone || !status.view.has_majority() {
-            return Err(Refusal::Impossible(message!("remove-member-needs-others", name)));
-        }
-        let _change_lock = self.core.change_lock().await;
-        let commands = match peer.kind {
-            SeatKind::Node => node_removal(&self.core.state(), &name)?,
-            SeatKind::Witness => vec![Command::RemoveWitness {}],
-        };
-        self.core.check_all(commands.clone())?;
-        // An old format may have no batches, and cannot be raised while this member is missing.
-        let batch = Command::Batch(commands.clone());
-        let has_batches = self.core.state().check_format(&batch).is_ok();
-        self.core.apply(if has_batches { vec![batch] } else { commands }).await?;
-        let is_gone = |status: &QuorumStatus| {
-            status.view.voters.values().all(|seat| seat != name.as_str()) && !status.view.is_changing_voters
-        };
-        if !quorum.request_until(MEMBERSHIP_TIMEOUT, || quorum.remove_member(name.clone()), is_gone).await {
-            return Err(Refusal::Impossible(message!("remove-member-incomplete", name)));
-        }
-        self.core.events.log_warning("member-removed", message!("member-removed", name), &[]);
-        Ok(self.cluster())
-    }
-
-    /// Sets the room that a member is in. An empty room clears it.
-    pub async fn set_room(&self, request: &messages::SetRoomRequest) -> Result<(), Refusal> {
-        let member: NodeName = request.name.parse()?;
-        if member != self.core.node && self.core.peer(&member).is_none() {
-            return Err(Refusal::NotFound(message!("room-member-not-found", name = member)));
-        }
-        let room = match request.room.trim() {
-            "" => None,
-            room => Some(room.parse()?),
-        };
-        self.core.change(Command::SetRoom { member, room }).await.map(drop)
     }
 
     /// Checks that another machine may take over a member's slot. Refuses while the member is in service.
@@ -351,37 +294,6 @@ impl Members {
     pub(crate) fn is_witness_reachable(&self) -> bool {
         self.witness().is_some_and(|witness| witness.state() == gemel_rpc::management::WitnessState::Up)
     }
-}
-
-/// The commands that remove a node together with its local volumes, whose loss the caller must accept. Its pool keeps their data.
-/// Refuses if it may have the only current copy of another volume.
-fn node_removal(state: &ControlState, name: &NodeName) -> Result<Vec<Command>, Refusal> {
-    let is_held = |record: &&VolumeRecord| record.primary == *name || record.in_sync.contains(name);
-    let (local, mut held): (Vec<&VolumeRecord>, Vec<&VolumeRecord>) =
-        state.volumes_in_use().filter(is_held).partition(|record| record.redundancy == Redundancy::Local);
-    if held.is_empty() {
-        // The removal would purge these, although the other node is about to keep them alone.
-        held.extend(state.deleted_volumes().filter(is_held).filter(|record| record.in_sync.len() > 1));
-    }
-    if !held.is_empty() {
-        let volumes = gemel_node::volume_names::list(&Vec::from_iter(
-            held.iter().map(|record| record.name.to_string()),
-        ));
-        return Err(Refusal::Impossible(message!("remove-member-would-lose-data", node = name, volumes)));
-    }
-    // Otherwise a remote would take its replica, which may be the last copy, for that of a volume that was deleted on purpose.
-    let endings = local.iter().filter_map(|record| {
-        let ended = (record.id, (Some(state.replication(record.id)?.revision), None));
-        Some(Command::Replicate(ReplicationCommand::Swap([ended].into())))
-    });
-    // Clones have higher numbers than their origins.
-    let deleted_unix_ms = super::now_ms();
-    let deletions = local
-        .iter()
-        .rev()
-        .filter(|record| !record.is_deleted())
-        .map(|record| Command::DeleteVolume { name: record.name.clone(), force: true, deleted_unix_ms });
-    Ok(endings.chain(deletions).chain([Command::RemoveNode { name: name.clone() }]).collect())
 }
 
 /// A member's room for protocol messages: empty if none is set.

@@ -1,7 +1,6 @@
-//! Commands for operating nodes: settings, maintenance and shutdown.
+//! Maintenance and shutdown of nodes.
 
 mod pairing;
-pub(super) mod rotation;
 pub(super) mod stopping;
 
 use std::sync::Arc;
@@ -14,21 +13,19 @@ use super::Refusal;
 use super::core::{Core, mirrored};
 use super::data_plane::DataPlane;
 use super::hosts::Hosts;
-use super::members::Members;
 use super::monitor::Monitor;
 use gemel_cluster::name::NodeName;
-use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{Command, ControlState, Rejection};
-use gemel_message::{Message, message};
+use gemel_cluster::state::{ControlState, Rejection};
+use gemel_message::message;
 use gemel_model::failure::Failure;
 use gemel_model::impact::Change;
+use gemel_plan::cluster::{Maintenance, only_in_sync_on};
 use gemel_rpc::management as messages;
 
-/// Settings, maintenance and shutdown.
+/// Maintenance and shutdown.
 pub struct Operation {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
-    members: Arc<Members>,
     hosts: Arc<Hosts>,
     monitor: Arc<Monitor>,
     /// Notified when an administrator requests a shutdown.
@@ -42,14 +39,12 @@ impl Operation {
     pub(super) fn new(
         core: &Arc<Core>,
         data_plane: &Arc<DataPlane>,
-        members: &Arc<Members>,
         hosts: &Arc<Hosts>,
         monitor: &Arc<Monitor>,
     ) -> Self {
         Self {
             core: core.clone(),
             data_plane: data_plane.clone(),
-            members: members.clone(),
             hosts: hosts.clone(),
             monitor: monitor.clone(),
             stop_wanted: Notify::new(),
@@ -64,73 +59,20 @@ impl Operation {
         self.stop_wanted.notified().await;
     }
 
-    /// Changes cluster-wide settings.
-    pub async fn change_settings(
+    /// Waits until a node that has entered maintenance has handed over its mirrored volumes. Returns the node's status.
+    pub async fn await_maintenance(
         &self,
-        request: messages::ChangeSettingsRequest,
-    ) -> Result<messages::Cluster, Refusal> {
-        let _change_lock = self.core.change_lock().await;
-        let mut settings = self.core.state().settings().clone();
-        if let Some(percent) = request.space_warning_percent {
-            settings.space_warning_percent = u8::try_from(percent).unwrap_or(u8::MAX);
-        }
-        if let Some(percent) = request.space_error_percent {
-            settings.space_error_percent = Some(u8::try_from(percent).unwrap_or(u8::MAX));
-        }
-        if let Some(limit) = request.resync_limit_bytes_per_second {
-            if (1..MIN_RESYNC_BYTES_PER_SECOND).contains(&limit) {
-                return Err(Refusal::Invalid(message!("resync-limit-too-low")));
-            }
-            settings.resync_limit_bytes_per_second = (limit > 0).then_some(limit);
-        }
-        let mut commands = vec![Command::ChangeSettings { settings }];
-        let reserve =
-            request.resync_reserve.filter(|is_on| *is_on != self.core.look(ControlState::has_resync_reserve));
-        commands.extend(reserve.map(|is_on| Command::SetResyncReserve { is_on }));
-        commands.extend(request.rebalance.map(|is_on| Command::SetRebalance { is_on }));
-        commands.extend(request.compress.map(|is_on| Command::SetCompression { volume: None, is_on }));
-        self.core.check_all(commands.clone())?;
-        self.core.apply(commands).await?;
-        Ok(self.members.cluster())
-    }
-
-    /// Turns maintenance on or off. A node in maintenance hands over its mirrored volumes and takes none back.
-    pub async fn set_maintenance(
-        &self,
-        request: messages::SetMaintenanceRequest,
+        Maintenance { node, is_on }: Maintenance,
     ) -> Result<messages::Node, Refusal> {
-        let node = self.core.node_or_own(&request.node)?;
-        let Some(quorum) = self.core.quorum() else {
-            return Err(Refusal::Impossible(message!("maintenance-needs-pair")));
-        };
-        if request.on {
-            self.check_dispensable(&node, |volumes| message!("maintenance-not-in-sync", node, volumes))?;
-            let state = self.core.state();
-            let is_last = state.nodes().all(|(name, other)| *name == node || other.is_in_maintenance);
-            if is_last && mirrored(&state).any(|record| record.primary == node) {
-                return Err(Refusal::Impossible(message!("maintenance-of-both-nodes", node)));
-            }
-            let warning = self.hosts.stop_warning(&self.core.state(), &node);
-            if !warning.is_empty() {
-                super::gate::note(message!("maintenance-plan-if-stopped", node, warning));
-            }
-        }
-        let _change_lock = self.core.change_lock().await;
-        let command = Command::SetMaintenance { node: node.clone(), is_on: request.on };
-        self.core.change(command).await?;
-        if request.on {
+        if let Some(quorum) = self.core.quorum().filter(|_| is_on) {
             let is_free = |state: &ControlState| !mirrored(state).any(|record| record.primary == node);
             if !quorum.state_becomes(EVACUATION_TIMEOUT, is_free).await {
                 return Err(Refusal::Impossible(message!("maintenance-handover-incomplete", node)));
             }
-        }
-        let message = match request.on {
-            true => message!("maintenance-entered", node),
-            false => message!("maintenance-ended", node),
-        };
-        self.core.events.log_info("node-maintenance", message, &[]);
-        if request.on {
+            self.core.events.log_info("node-maintenance", message!("maintenance-entered", node), &[]);
             self.report_last_paths(&node);
+        } else {
+            self.core.events.log_info("node-maintenance", message!("maintenance-ended", node), &[]);
         }
         let status = self.monitor.status().await?;
         let shown = status.nodes.into_iter().find(|shown| shown.name == node.as_str());
@@ -147,8 +89,10 @@ impl Operation {
         if node != self.core.node {
             return Err(Refusal::Elsewhere(message!("shutdown-on-wrong-node", node)));
         }
-        if !request.force && !request.cluster {
-            self.check_dispensable(&node, |volumes| message!("shutdown-not-in-sync", node, volumes))?;
+        if let Some(volumes) =
+            only_in_sync_on(&self.core.state(), &node).filter(|_| !request.force && !request.cluster)
+        {
+            return Err(Refusal::Impossible(message!("shutdown-not-in-sync", node, volumes)));
         }
         Ok(node)
     }
@@ -190,26 +134,7 @@ impl Operation {
     pub fn is_stop_for_power(&self) -> bool {
         self.is_stop_for_power.load(std::sync::atomic::Ordering::Relaxed)
     }
-
-    /// Refuses if `node` has the only in-sync replica of some mirrored volumes. `explain` receives their names.
-    fn check_dispensable(
-        &self,
-        node: &NodeName,
-        explain: impl FnOnce(Message) -> Message,
-    ) -> Result<(), Refusal> {
-        let needed: Vec<String> = self.core.look(|state| {
-            let is_needed =
-                |record: &&VolumeRecord| record.in_sync.len() == 1 && record.in_sync.contains(node);
-            mirrored(state).filter(is_needed).map(|record| record.name.to_string()).collect()
-        });
-        if needed.is_empty() {
-            return Ok(());
-        }
-        Err(Refusal::Impossible(explain(gemel_node::volume_names::list(&needed))))
-    }
 }
 
-/// At this rate, resyncing 1 TiB takes twelve days.
-const MIN_RESYNC_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Timeout for a node to hand over its volumes.
 const EVACUATION_TIMEOUT: Duration = Duration::from_secs(15);

@@ -1,4 +1,4 @@
-//! Deleting, undeleting and purging volumes.
+//! Deleting and purging volumes.
 //!
 //! A deleted volume is kept for a day. Its space counts as free, and is reclaimed when it is needed
 //! ([`super::reclaim`]). Setting the clock forward does not purge it. [`super::retained`] keeps some for longer.
@@ -13,10 +13,11 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::deletion::KEEP_DELETED_MS;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, message};
 use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};
 use gemel_peer::quorum::clock_ms;
+use gemel_plan::volumes::purge;
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::show_seconds;
@@ -116,24 +117,6 @@ impl Volumes {
         self.purge().await
     }
 
-    /// Purges a deleted volume.
-    pub async fn purge_volume(&self, name: &str) -> Result<(), Refusal> {
-        let name: VolumeName = name.parse()?;
-        let record = self.core.state().deleted_volume(&name).cloned();
-        let record = record.ok_or_else(|| Rejection::NoDeletedVolume(name.clone()))?;
-        if let Some(until_ms) = self.core.look(|state| state.retained(record.id)?.protected_until_ms) {
-            let until = show_seconds(until_ms);
-            return Err(Refusal::Impossible(message!("deleted-volume-protected", volume = name, until)));
-        }
-        if let Some(clone) = self.core.look(|state| Some(state.descendant_in_use(record.id)?.name.clone())) {
-            return Err(Refusal::Impossible(message!("deleted-volume-needed", volume = name, clone)));
-        }
-        if self.core.state().may_be_needed(record.id) {
-            return Err(Refusal::Impossible(message!("deleted-volume-may-be-needed", volume = name)));
-        }
-        self.purge_deleted(&record, message!("purge-reason-request")).await
-    }
-
     /// The deleted volumes that are still kept.
     pub async fn deleted_volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
         let report = self.data_plane.ask(Request::Report).await?;
@@ -197,7 +180,7 @@ impl Volumes {
             records.into_iter().rev().filter(|record| due.contains(&record.id)).cloned().collect()
         });
         for record in due {
-            self.purge_deleted(&record, message!("purge-reason-expired")).await?;
+            self.purge_deleted(&[record], message!("purge-reason-expired")).await?;
         }
         Ok(())
     }
@@ -223,11 +206,8 @@ impl Volumes {
             return Ok(());
         }
         if !clones.is_empty() {
-            self.core.approve_first(&Vec::from_iter(clones.iter().map(purging))).await?;
-        }
-        for clone in &clones {
-            self.purge_deleted(clone, message!("purge-reason-snapshot", snapshot = snapshot.record.name))
-                .await?;
+            let reason = message!("purge-reason-snapshot", snapshot = snapshot.record.name);
+            self.purge_deleted(&clones, reason).await?;
         }
         if let Some(quorum) = self.core.quorum().filter(|_| self.core.are_all_reachable()) {
             let is_free =
@@ -237,12 +217,20 @@ impl Volumes {
         Ok(())
     }
 
-    pub(super) async fn purge_deleted(&self, record: &VolumeRecord, reason: Message) -> Result<(), Refusal> {
+    pub(super) async fn purge_deleted(
+        &self,
+        records: &[VolumeRecord],
+        reason: Message,
+    ) -> Result<(), Refusal> {
+        let purge_all =
+            |plan: &mut _| records.iter().try_for_each(|record| purge(plan, record, &reason).map(drop));
+        self.commits.carry_out(purge_all).await?;
+        self.free_purged().await
+    }
+
+    /// Frees the space of the volumes that a plan has purged.
+    pub async fn free_purged(&self) -> Result<(), Refusal> {
         let _change_lock = self.core.change_lock().await;
-        if self.core.change(purging(record)).await? {
-            let message = message!("volume-purged", volume = record.name, reason);
-            self.core.events.log_info("volume-purged", message, &[("volume", record.name.to_string())]);
-        }
         self.purge_unless_offline().await
     }
 
@@ -282,13 +270,6 @@ fn is_lost(id: VolumeId, report: &EngineReport, is_unusable: bool) -> bool {
     let has_problem =
         report.volume(id).and_then(|served| served.part.as_ref()).is_some_and(|part| part.problem.is_some());
     !report.pool.offline && (is_unusable || has_problem)
-}
-
-fn purging(record: &VolumeRecord) -> Command {
-    Command::PurgeDeletedVolume {
-        volume: record.id,
-        deleted_unix_ms: record.deleted_unix_ms.unwrap_or_default(),
-    }
 }
 
 /// How often free space is checked while deleted volumes are kept. A write that needs their space waits that long.

@@ -152,8 +152,12 @@ impl Volumes {
         self.opened
             .lock()
             .retain(|id| state.volume_by_id(*id).is_none_or(|record| record.redundancy == Redundancy::Local));
-        for spec in self.core.volume_specs().into_iter().filter(|spec| !self.opened.lock().contains(&spec.id))
-        {
+        // On a single node, each attempt may change the state, and so cause the next.
+        let is_due = |spec: &VolumeSpec| {
+            !self.opened.lock().contains(&spec.id)
+                && (self.core.quorum().is_some() || !self.open_failures.lock().contains_key(&spec.id))
+        };
+        for spec in self.core.volume_specs().into_iter().filter(is_due) {
             let (id, name) = (spec.id, spec.name.clone());
             match self.open_local(spec).await {
                 Ok(()) => {

@@ -49,7 +49,7 @@ impl Volumes {
             (due, other.unwrap_or(&self.core.node).clone())
         });
         for record in due {
-            self.purge_deleted(&record, message!("purge-reason-space", node)).await?;
+            self.purge_deleted(&[record], message!("purge-reason-space", node)).await?;
         }
         Ok(())
     }

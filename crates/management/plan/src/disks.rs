@@ -1,0 +1,259 @@
+//! The disks, spares and scrub of this node's pool. These plans need no quorum: they end in a [`PoolAction`].
+
+use std::path::PathBuf;
+
+use crate::plan::gathered;
+use crate::volumes::mirrored;
+use crate::{Plan, Planner, Refusal};
+use gemel_base::units::BLOCK_SIZE;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::migration::Phase;
+use gemel_message::message;
+use gemel_model::conditions::replaced_by;
+use gemel_model::failure::Failure;
+use gemel_model::impact::{Change, Purpose};
+use gemel_model::space::copying_floor;
+use gemel_node::engine::{DiskChange, DiskReport, DiskState, PoolReport};
+use gemel_rpc::management as messages;
+use gemel_rpc::size::show;
+use gemel_store_api::pool::RebuildPriority;
+
+/// A change of what the pool itself records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PoolAction {
+    Disks(DiskChange),
+    Compress,
+    /// Takes the disks in these slots out.
+    Shrink(Vec<u8>),
+}
+
+/// The disk that a call answers with.
+pub enum ChangedDisk {
+    /// One that is out of service. The pool may no longer list it.
+    Out(DiskReport),
+    /// The one at this path, or else the one that is replacing another if `has_predecessor`.
+    New { path: PathBuf, has_predecessor: bool },
+}
+
+/// The call answers with the pool, or with its scrub.
+pub struct ChangedPool;
+
+impl Planner for messages::FailDiskRequest {
+    const PURPOSE: Purpose = Purpose::REMOVES;
+    type Outcome = ChangedDisk;
+
+    fn plan(&self, plan: &mut Plan) -> Result<ChangedDisk, Refusal> {
+        let pool = plan.input.report.pool.clone();
+        let (found, disk) = (find(&pool, &self.disk)?, &self.disk);
+        if replaced_by(&pool, found).is_some() {
+            return cancel_replacement(plan, disk);
+        }
+        match found.state {
+            DiskState::Failed | DiskState::Missing if self.force => {
+                return Ok(ChangedDisk::Out(found.clone()));
+            }
+            DiskState::Failed | DiskState::Missing => {
+                return Err(Refusal::Impossible(message!(
+                    "disk-already-out-of-service",
+                    disk,
+                    reason = found.reason
+                )));
+            }
+            _ => {}
+        }
+        if let Some(other) = failing_beside(plan, found).filter(|_| !self.force) {
+            let (other, path) = (other.slot.unwrap_or_default(), &other.path);
+            return Err(Refusal::Impossible(message!("disk-fail-beside-failing-disk", disk, other, path)));
+        }
+        let effect = Change::Fail(vec![Failure::Disk(plan.node.name.clone(), found.id.clone())]);
+        plan.change_pool(
+            PoolAction::Disks(DiskChange::Fail { disk: found.id.clone(), force: self.force }),
+            Some(effect),
+        );
+        plan.log("disk-failed-by-administrator", message!("disk-failed-on-request", disk = found.id))
+            .is_warning = true;
+        Ok(ChangedDisk::Out(DiskReport { state: DiskState::Failed, rebuild: None, ..found.clone() }))
+    }
+}
+
+impl Planner for messages::ReplaceDiskRequest {
+    type Outcome = ChangedDisk;
+
+    fn plan(&self, plan: &mut Plan) -> Result<ChangedDisk, Refusal> {
+        let has_predecessor = !self.disk.is_empty();
+        if self.path.is_empty() && has_predecessor {
+            return cancel_replacement(plan, &self.disk);
+        }
+        let path = absolute(&self.path)?;
+        let old = has_predecessor.then(|| find(&plan.input.report.pool, &self.disk)).transpose()?;
+        let change = DiskChange::Replace {
+            disk: old.map(|old| old.id.clone()),
+            path: path.clone(),
+            force: self.force,
+        };
+        plan.change_pool(PoolAction::Disks(change), None);
+        Ok(ChangedDisk::New { path, has_predecessor })
+    }
+}
+
+impl Planner for messages::ChangeSpareRequest {
+    type Outcome = ChangedPool;
+
+    fn plan(&self, plan: &mut Plan) -> Result<ChangedPool, Refusal> {
+        let change = if self.keep { DiskChange::AddSpare } else { DiskChange::RemoveSpare };
+        plan.change_pool(PoolAction::Disks(change(absolute(&self.path)?)), None);
+        Ok(ChangedPool)
+    }
+}
+
+impl Planner for messages::SetRebuildPriorityRequest {
+    type Outcome = ChangedPool;
+
+    fn plan(&self, plan: &mut Plan) -> Result<ChangedPool, Refusal> {
+        let priority = match self.priority.as_str() {
+            "low" => RebuildPriority::Low,
+            "normal" => RebuildPriority::Normal,
+            "high" => RebuildPriority::High,
+            priority => return Err(Refusal::Invalid(message!("rebuild-priority-invalid", priority))),
+        };
+        plan.change_pool(PoolAction::Disks(DiskChange::SetPriority(priority)), None);
+        Ok(ChangedPool)
+    }
+}
+
+impl Planner for messages::ControlScrubRequest {
+    type Outcome = ChangedPool;
+
+    fn plan(&self, plan: &mut Plan) -> Result<ChangedPool, Refusal> {
+        let change = match self.action.as_str() {
+            "start" => DiskChange::StartScrub,
+            "stop" => DiskChange::StopScrub,
+            action => return Err(Refusal::Invalid(message!("scrub-action-invalid", action))),
+        };
+        plan.change_pool(PoolAction::Disks(change), None);
+        Ok(ChangedPool)
+    }
+}
+
+impl Planner for messages::CompressPoolRequest {
+    type Outcome = ChangedPool;
+
+    fn plan(&self, plan: &mut Plan) -> Result<ChangedPool, Refusal> {
+        if !plan.state().compressed_volumes().values().any(|is_on| *is_on) {
+            return Err(Refusal::Impossible(message!("compression-not-chosen")));
+        }
+        plan.change_pool(PoolAction::Compress, None);
+        Ok(ChangedPool)
+    }
+}
+
+impl Planner for messages::ShrinkPoolRequest {
+    type Outcome = messages::Plan;
+
+    fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal> {
+        let (slots, state, node) = (leaving_slots(plan, &self.disks)?, plan.state(), plan.node.name.clone());
+        let (pool, after) = (plan.input.report.pool.clone(), gathered(plan.input.shrunk_capacity_bytes)?);
+        let disks = self.disks.iter().map(|disk| find(&pool, disk)).collect::<Result<Vec<_>, _>>()?;
+        let paths = Vec::from_iter(disks.iter().map(|disk| disk.path.as_str())).join(", ");
+        let (before, used) = (show(pool.capacity_bytes), show(pool.used_bytes));
+        plan.note(message!("shrink-plan-disks", node, paths));
+        plan.note(message!("shrink-plan-capacity", before, after = show(after), used));
+        plan.note(message!("shrink-plan-work"));
+        if disks.iter().any(|disk| disk.is_fast) {
+            plan.note(message!("shrink-plan-fast-tier"));
+        }
+        let free_bytes = after.saturating_sub(pool.used_bytes + copying_floor(&state, after));
+        let uncopied_bytes = uncopied_bytes(&state, &node);
+        if uncopied_bytes > free_bytes {
+            plan.note(message!(
+                "shrink-plan-migrations",
+                uncopied = show(uncopied_bytes),
+                free = show(free_bytes)
+            ));
+        }
+        plan.log("pool-shrinking", message!("shrink-started", node, paths));
+        plan.change_pool(PoolAction::Shrink(slots), Some(Change::Shrink(node, after)));
+        Ok(Self::Outcome::default())
+    }
+}
+
+/// The slots of the disks that a shrink names.
+///
+/// # Errors
+/// If a disk is unknown, or the pool does not yet hold all that it must.
+pub fn leaving_slots(plan: &Plan, disks: &[String]) -> Result<Vec<u8>, Refusal> {
+    let node = &plan.node.name;
+    if disks.is_empty() {
+        return Err(Refusal::Invalid(message!("shrink-no-disks")));
+    }
+    if let Some(record) = mirrored(&plan.state()).find(|record| !record.in_sync.contains(node)) {
+        return Err(Refusal::Impossible(message!("shrink-waits-for-resync", volume = record.name, node)));
+    }
+    disks
+        .iter()
+        .filter_map(|disk| find(&plan.input.report.pool, disk).map(|found| found.slot).transpose())
+        .collect()
+}
+
+/// The member with this ID, path or slot.
+///
+/// # Errors
+/// If there is none.
+pub fn find<'a>(pool: &'a PoolReport, disk: &str) -> Result<&'a DiskReport, Refusal> {
+    let is_it = |known: &&DiskReport| {
+        let is_place = known.slot.is_some_and(|slot| slot.to_string() == disk);
+        known.state != DiskState::Spare && (known.id == disk || known.path == disk || is_place)
+    };
+    pool.disks.iter().find(is_it).ok_or_else(|| Refusal::NotFound(message!("disk-not-in-pool", disk)))
+}
+
+/// A disk's path.
+///
+/// # Errors
+/// If it is relative.
+pub fn absolute(path: &str) -> Result<PathBuf, Refusal> {
+    Some(PathBuf::from(path))
+        .filter(|path| path.is_absolute())
+        .ok_or_else(|| Refusal::Invalid(message!("disk-path-not-absolute", path)))
+}
+
+/// Ends the replacement in the slot of `disk`, which may be the old or the new one.
+fn cancel_replacement(plan: &mut Plan, disk: &str) -> Result<ChangedDisk, Refusal> {
+    let pool = plan.input.report.pool.clone();
+    let slot = find(&pool, disk)?.slot;
+    let mut in_slot = pool.disks.iter().filter(|new| new.slot == slot);
+    let (old, new) = in_slot
+        .find_map(|new| Some((replaced_by(&pool, new)?, new)))
+        .ok_or_else(|| Refusal::Impossible(message!("disk-not-being-replaced", disk)))?;
+    let change = DiskChange::Replace { disk: Some(new.id.clone()), path: PathBuf::new(), force: false };
+    let reason = message!("disk-replacement-cancelled", old = old.path);
+    plan.change_pool(PoolAction::Disks(change), None);
+    plan.log("disk-replacement-cancelled", reason.clone());
+    Ok(ChangedDisk::Out(DiskReport { state: DiskState::Failed, rebuild: None, reason, ..new.clone() }))
+}
+
+/// Another failing disk of the same tier, if no parity would be left for its bad blocks without `disk`.
+fn failing_beside<'a>(plan: &'a Plan, disk: &DiskReport) -> Option<&'a DiskReport> {
+    let is_failing = |other: &&DiskReport| {
+        (other.state, other.is_fast) == (DiskState::Ok, disk.is_fast)
+            && other.id != disk.id
+            && plan.input.failing_paths.contains(&other.path)
+    };
+    let pool = &plan.input.report.pool;
+    let failing = Vec::from_iter(pool.disks.iter().filter(is_failing));
+    failing
+        .first()
+        .copied()
+        .filter(|_| disk.state == DiskState::Ok && failing.len() >= pool.redundancy as usize)
+}
+
+/// The most that migrations have yet to write to a node's pool.
+fn uncopied_bytes(state: &ControlState, node: &NodeName) -> u64 {
+    let copying = state.migrations().iter().filter(|(_, migration)| migration.phase == Phase::Copying);
+    let blocks = copying.filter_map(|(id, migration)| {
+        let record = state.volume_by_id(*id).filter(|record| record.in_sync.contains(node))?;
+        Some(migration.blocks().saturating_sub(migration.position(record, node).block))
+    });
+    blocks.sum::<u64>() * BLOCK_SIZE as u64
+}
