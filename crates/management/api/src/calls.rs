@@ -55,7 +55,7 @@ use gemel_message::{Message, message};
 use gemel_model::impact::Purpose;
 use gemel_node::event_log::EventReporter;
 use gemel_node::peer_clients::{clear_forwarded, forwarded};
-use gemel_plan::Caller;
+use gemel_plan::{Caller, Input};
 use gemel_rpc::error;
 use gemel_rpc::intent::{self, Intent};
 use gemel_rpc::management::management_client::ManagementClient;
@@ -142,11 +142,21 @@ pub(crate) trait Call: Rpc + Sized + Sync + 'static {
     }
 
     /// Refuses a caller for a reason that the request alone does not show.
-    fn authorize(&self, _: &ManagementService, _: &Caller) -> Result<(), Status> {
+    fn authorize(&self, _: &ControlState, _: &Caller) -> Result<(), Refusal> {
         Ok(())
     }
 
-    /// Gives its plan the [`gemel_plan::Input`] that it needs. This changes nothing.
+    /// Gathers the part of its plan's input that does not depend on the control state. Other changes do not wait for this.
+    fn prepare(
+        &self,
+        _: &ManagementService,
+        _: &Caller,
+        _: &mut Input,
+    ) -> impl Future<Output = Result<(), Refusal>> + Send {
+        async { Ok(()) }
+    }
+
+    /// Gathers the rest, each time that the plan is made.
     fn gather(
         &self,
         _: &ManagementService,

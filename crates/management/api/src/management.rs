@@ -65,7 +65,7 @@ use gemel_model::impact::{Effect, Purpose};
 use gemel_node::event_log::EventLog;
 use gemel_node::peer_clients::{PeerClients, forwarded, is_forwarded};
 use gemel_peer::joining::service::JoinService;
-use gemel_plan::{Caller, Plan};
+use gemel_plan::{Caller, Input, Plan};
 use gemel_rpc::error;
 use gemel_rpc::intent::before_change;
 use gemel_rpc::management as messages;

@@ -31,7 +31,7 @@ pub enum PoolAction {
 /// The disk that a call answers with.
 pub enum ChangedDisk {
     /// One that is out of service. The pool may no longer list it.
-    Out(DiskReport),
+    Out(Box<DiskReport>),
     /// The one at this path, or else the one that is replacing another if `has_predecessor`.
     New { path: PathBuf, has_predecessor: bool },
 }
@@ -51,7 +51,7 @@ impl Planner for messages::FailDiskRequest {
         }
         match found.state {
             DiskState::Failed | DiskState::Missing if self.force => {
-                return Ok(ChangedDisk::Out(found.clone()));
+                return Ok(ChangedDisk::Out(found.clone().into()));
             }
             DiskState::Failed | DiskState::Missing => {
                 return Err(Refusal::Impossible(message!(
@@ -73,7 +73,7 @@ impl Planner for messages::FailDiskRequest {
         );
         plan.log("disk-failed-by-administrator", message!("disk-failed-on-request", disk = found.id))
             .is_warning = true;
-        Ok(ChangedDisk::Out(DiskReport { state: DiskState::Failed, rebuild: None, ..found.clone() }))
+        Ok(ChangedDisk::Out(DiskReport { state: DiskState::Failed, rebuild: None, ..found.clone() }.into()))
     }
 }
 
@@ -230,7 +230,7 @@ fn cancel_replacement(plan: &mut Plan, disk: &str) -> Result<ChangedDisk, Refusa
     let reason = message!("disk-replacement-cancelled", old = old.path);
     plan.change_pool(PoolAction::Disks(change), None);
     plan.log("disk-replacement-cancelled", reason.clone());
-    Ok(ChangedDisk::Out(DiskReport { state: DiskState::Failed, rebuild: None, reason, ..new.clone() }))
+    Ok(ChangedDisk::Out(DiskReport { state: DiskState::Failed, rebuild: None, reason, ..new.clone() }.into()))
 }
 
 /// Another failing disk of the same tier, if no parity would be left for its bad blocks without `disk`.

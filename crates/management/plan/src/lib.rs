@@ -19,7 +19,7 @@ mod tests;
 pub mod users;
 pub mod volumes;
 
-pub use self::plan::{Caller, Event, Input, LocalNode, Plan, Planner, changed, decode_claims, silent_nodes};
+pub use self::plan::{Caller, Event, Input, LocalNode, Plan, Planner, decode_claims, silent_nodes};
 pub use self::refusal::Refusal;
 
 gemel_message::catalog!("control", "model");

@@ -81,7 +81,7 @@ pub struct Caller {
 }
 
 /// What is gathered only for the requests that need it.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Input {
     /// A new random key.
     pub key: Option<Key>,
@@ -151,7 +151,7 @@ impl Plan {
         self.facts.state = self.state.clone();
     }
 
-    /// The state after the commands so far.
+    /// The state after the commands so far. What depends on the number of the log entry differs from the committed state.
     pub fn state(&self) -> Arc<ControlState> {
         self.state.clone()
     }
@@ -161,7 +161,7 @@ impl Plan {
     /// # Errors
     /// If the state rejects it.
     pub fn apply(&mut self, command: Command) -> Result<bool, Refusal> {
-        let is_changed = changed(&[apply(Arc::make_mut(&mut self.state), command.clone())?]);
+        let is_changed = apply(Arc::make_mut(&mut self.state), command.clone())?.is_change();
         self.is_changed |= is_changed;
         self.commands.push(command);
         Ok(is_changed)
@@ -262,9 +262,12 @@ impl Plan {
 
     /// All of it, for the model.
     pub fn change(&self) -> Change {
+        let batch = Command::Batch(self.commands().to_vec());
         match &self.action {
             Some(effect) if !self.is_changed => effect.clone(),
-            _ => Change::Commands(vec![Command::Batch(self.commands().to_vec())]),
+            // A stored format may have no batches, and cannot be raised until a lost member is removed.
+            _ if self.state.check_format(&batch).is_err() => Change::Commands(self.commands().to_vec()),
+            _ => Change::Commands(vec![batch]),
         }
     }
 
@@ -342,13 +345,6 @@ impl Event {
         self.evidence.push((key, value.to_string()));
         self
     }
-}
-
-/// Whether idempotent commands changed anything.
-pub fn changed(outcomes: &[Outcome]) -> bool {
-    outcomes
-        .iter()
-        .any(|outcome| !matches!(outcome, Outcome::Unchanged | Outcome::OpenToEveryone { is_new: false }))
 }
 
 /// What a prediction from these facts leaves out.

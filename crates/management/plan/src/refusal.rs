@@ -20,6 +20,8 @@ pub enum Refusal {
     NotFound(Message),
     /// The object already exists.
     Exists(Message),
+    /// The caller's role does not allow it.
+    Denied(Message),
     /// The operation is not possible in the current state.
     Impossible(Message),
     /// The outcome is unknown: the operation may have taken effect, or may do so later.
@@ -40,6 +42,7 @@ impl ToMessage for Refusal {
             Self::Invalid(text)
             | Self::NotFound(text)
             | Self::Exists(text)
+            | Self::Denied(text)
             | Self::Impossible(text)
             | Self::Unknown(text)
             | Self::Stale(text)
@@ -133,7 +136,9 @@ impl From<Refusal> for Failure {
             Refusal::NotFound(_) => FailureKind::NotFound,
             Refusal::Stale(_) => FailureKind::Stale,
             Refusal::Elsewhere(_) | Refusal::Unknown(_) | Refusal::Silent(_) => FailureKind::Elsewhere,
-            Refusal::Exists(_) | Refusal::Impossible(_) | Refusal::Broken(_) => FailureKind::Refused,
+            Refusal::Exists(_) | Refusal::Denied(_) | Refusal::Impossible(_) | Refusal::Broken(_) => {
+                FailureKind::Refused
+            }
         };
         kind.because(refusal.to_message())
     }

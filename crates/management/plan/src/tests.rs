@@ -7,6 +7,7 @@ use crate::{Caller, LocalNode, Plan, Planner, Refusal};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
 use gemel_message::ToMessage;
 use gemel_model::facts::Facts;
+use gemel_model::impact::Change;
 use gemel_node::engine::{DiskChange, DiskReport, DiskState};
 use gemel_rpc::management::*;
 
@@ -210,6 +211,16 @@ fn cluster_settings() {
         (limit(1000), "resync-limit-too-low"),
         (limit(GIB), "changed"),
     ]);
+}
+
+#[test]
+fn a_plan_has_no_batch_in_a_format_without_batches() {
+    let mut stored = serde_json::to_value(Site::new().state).unwrap();
+    stored["format"] = 20.into();
+    let site = Site { state: serde_json::from_value(stored).unwrap(), accepts_loss: false };
+    assert_eq!(site.state.format(), 20);
+    let plan = site.plan(&SetMaintenanceRequest { node: "b".to_owned(), on: false }).unwrap();
+    assert!(matches!(plan.change(), Change::Commands(commands) if commands.is_empty()));
 }
 
 #[test]

@@ -197,7 +197,7 @@ impl ControlState {
             {
                 return Err(Category::Invalid.because(message!("command-not-batchable")));
             }
-            is_changed |= next.apply_command(incarnation, command)? != Outcome::Unchanged;
+            is_changed |= next.apply_command(incarnation, command)?.is_change();
         }
         if is_creation {
             next.check_volume_limits(self.last_volume_id)?;

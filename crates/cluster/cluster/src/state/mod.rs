@@ -224,7 +224,7 @@ impl ControlState {
         }
         let is_counted = self.counts_revisions() && !self.is_progress(&command);
         let outcome = self.apply_command(incarnation, command)?;
-        self.revision += u64::from(is_counted && outcome != Outcome::Unchanged);
+        self.revision += u64::from(is_counted && outcome.is_change());
         Ok(outcome)
     }
 

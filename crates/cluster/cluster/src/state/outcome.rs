@@ -25,6 +25,11 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// Whether the command has changed the state.
+    pub fn is_change(&self) -> bool {
+        !matches!(self, Self::Unchanged | Self::OpenToEveryone { is_new: false })
+    }
+
     /// Assigns `value` to `field`, and tells whether that has changed it.
     pub(super) fn of_setting<T: PartialEq>(field: &mut T, value: T) -> Self {
         Self::of(std::mem::replace(field, value) != *field)

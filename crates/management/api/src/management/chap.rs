@@ -17,8 +17,12 @@ impl Call for messages::SetChapRequest {
         tenant.set_chap(&self.initiator)
     }
 
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+    async fn prepare(&self, service: &ManagementService, _: &Caller, _: &mut Input) -> Result<(), Refusal> {
         service.refresh_hosts().await;
+        Ok(())
+    }
+
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
         service.gather_credentials(plan);
         Ok(())
     }
@@ -49,8 +53,12 @@ impl Call for messages::ClearChapRequest {
         tenant.own_host(self.initiator.strip_prefix(FORMER_PREFIX).unwrap_or(&self.initiator))
     }
 
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+    async fn prepare(&self, service: &ManagementService, _: &Caller, _: &mut Input) -> Result<(), Refusal> {
         service.refresh_hosts().await;
+        Ok(())
+    }
+
+    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
         service.gather_credentials(plan);
         Ok(())
     }

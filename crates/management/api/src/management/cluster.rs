@@ -129,8 +129,13 @@ impl Call for messages::RemoveMemberRequest {
         audited(format!("cluster remove {}", self.name))
     }
 
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        plan.input.other_members =
+    async fn prepare(
+        &self,
+        service: &ManagementService,
+        _: &Caller,
+        input: &mut Input,
+    ) -> Result<(), Refusal> {
+        input.other_members =
             service.ask_other(messages::GetClusterRequest {}).await.unwrap_or_default().members;
         Ok(())
     }
@@ -145,11 +150,16 @@ impl Call for messages::SetMaintenanceRequest {
         audited(format!("node maintenance {} {}", if self.on { "on" } else { "off" }, self.node))
     }
 
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
+    async fn prepare(
+        &self,
+        service: &ManagementService,
+        _: &Caller,
+        input: &mut Input,
+    ) -> Result<(), Refusal> {
         service.refresh_hosts().await;
-        let state = plan.state();
+        let state = service.control.core.state();
         let warning = |node: &NodeName| (node.clone(), service.control.hosts.stop_warning(&state, node));
-        plan.input.stop_warnings = state.nodes().map(|(node, _)| warning(node)).collect();
+        input.stop_warnings = state.nodes().map(|(node, _)| warning(node)).collect();
         Ok(())
     }
 }

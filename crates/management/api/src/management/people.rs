@@ -139,8 +139,8 @@ impl Call for messages::AddUserRequest {
         audited(format!("user add {} --role {}", self.name, self.role))
     }
 
-    async fn gather(&self, _: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        gather_password(plan, &self.password).await
+    async fn prepare(&self, _: &ManagementService, _: &Caller, input: &mut Input) -> Result<(), Refusal> {
+        gather_password(input, &self.password).await
     }
 }
 
@@ -174,8 +174,8 @@ impl Call for messages::SetPasswordRequest {
         audited(format!("user password {}{link}", self.name))
     }
 
-    async fn gather(&self, _: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        gather_password(plan, &self.password).await
+    async fn prepare(&self, _: &ManagementService, _: &Caller, input: &mut Input) -> Result<(), Refusal> {
+        gather_password(input, &self.password).await
     }
 }
 
@@ -209,16 +209,14 @@ impl Call for messages::CreateApiTokenRequest {
         ))
     }
 
-    fn authorize(&self, service: &ManagementService, caller: &Caller) -> Result<(), Status> {
-        service
-            .control
-            .users
-            .count_token_change(&self.user.parse().map_err(invalid_name)?, caller.role)
-            .map_err(status)
-    }
-
-    async fn gather(&self, _: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        gather_key(plan)
+    async fn prepare(
+        &self,
+        service: &ManagementService,
+        caller: &Caller,
+        input: &mut Input,
+    ) -> Result<(), Refusal> {
+        service.control.users.count_token_change(&self.user.parse()?, caller.role)?;
+        gather_key(input)
     }
 }
 
@@ -235,12 +233,13 @@ impl Call for messages::RemoveApiTokenRequest {
         audited(format!("user token remove {} {}", self.user, self.name))
     }
 
-    fn authorize(&self, service: &ManagementService, caller: &Caller) -> Result<(), Status> {
-        service
-            .control
-            .users
-            .count_token_change(&self.user.parse().map_err(invalid_name)?, caller.role)
-            .map_err(status)
+    async fn prepare(
+        &self,
+        service: &ManagementService,
+        caller: &Caller,
+        _: &mut Input,
+    ) -> Result<(), Refusal> {
+        service.control.users.count_token_change(&self.user.parse()?, caller.role)
     }
 }
 
@@ -250,16 +249,16 @@ fn own(user: &str, actor: &Actor) -> Role {
 }
 
 /// The hash of a password, or the key of a link if there is none.
-async fn gather_password(plan: &mut Plan, password: &str) -> Result<(), Refusal> {
+async fn gather_password(input: &mut Input, password: &str) -> Result<(), Refusal> {
     if password.is_empty() {
-        return gather_key(plan);
+        return gather_key(input);
     }
-    plan.input.password = Some(password::hash(password).await?);
+    input.password = Some(password::hash(password).await?);
     Ok(())
 }
 
-fn gather_key(plan: &mut Plan) -> Result<(), Refusal> {
-    plan.input.key = Some(Key::random().map_err(random_failed)?);
+fn gather_key(input: &mut Input) -> Result<(), Refusal> {
+    input.key = Some(Key::random().map_err(random_failed)?);
     Ok(())
 }
 

@@ -6,13 +6,14 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::*;
+use gemel_cluster::name::{HostGroupName, HostName};
 use gemel_cluster::state::Command;
 use gemel_cluster::state::scope::{Scope, ScopeCommand};
 use gemel_control::control::{Review, gate};
 use gemel_plan::cluster::{Maintenance, Votes};
 use gemel_plan::disks::{ChangedDisk, ChangedPool};
-use gemel_plan::hosts::access;
 use gemel_plan::hosts::reservations::Clearing;
+use gemel_plan::hosts::{access, names};
 use gemel_plan::volumes::placement::Move;
 use gemel_plan::volumes::{NewVolume, Purged};
 use gemel_plan::{Planner, users};
@@ -40,7 +41,8 @@ where
 {
     Box::pin(async move {
         let caller = caller_of(&request);
-        request.get_ref().authorize(service, &caller)?;
+        // The other node does not know the caller.
+        request.get_ref().authorize(&service.control.core.state(), &caller).map_err(status)?;
         let is_direct = request.extensions().get::<Direct>().is_some() && intent::current().is_some();
         let new_entry = request.extensions().get::<NewEntry>().cloned().zip(caller.scope.as_ref());
         let own = new_entry.map(|(NewEntry(entry), scope)| ScopeCommand::Own { entry, label: scope.label() });
@@ -63,11 +65,15 @@ where
     // Such a request is answered with its plan.
     let is_own_dry_run = intent::dry_run_field(&mut request).is_some_and(|field| *field);
     let is_dry_run = is_own_dry_run || intent::is_dry_run();
-    let (purpose, request, own) = (<C as Planner>::PURPOSE, &request, &own);
+    let mut input = Input::default();
+    request.prepare(service, caller, &mut input).await.map_err(status)?;
+    let (purpose, request, own, input) = (<C as Planner>::PURPOSE, &request, &own, &input);
     let facts = || service.facts().boxed();
     let review = (is_direct || is_own_dry_run).then_some(Review { purpose, is_dry_run, facts: &facts });
     let attempt = |mut plan: Plan| async move {
+        plan.input = Input { quorum: plan.input.quorum.take(), ..input.clone() };
         let outcome = gate::aside(request.gather(service, &mut plan)).await.and_then(|()| {
+            request.authorize(&plan.state(), caller)?;
             own.clone().map(|own| plan.apply(Command::Scopes(own))).transpose()?;
             request.plan(&mut plan)
         });
@@ -154,18 +160,31 @@ impl Finish<messages::UserAccess> for users::Access {
     }
 }
 
+impl Finish<messages::NamedHost> for HostName {
+    async fn finish(self, service: &ManagementService) -> Result<messages::NamedHost, Status> {
+        names::named_host(&service.control.core.state(), &self).map_err(status)
+    }
+}
+
+impl Finish<messages::HostGroup> for HostGroupName {
+    async fn finish(self, service: &ManagementService) -> Result<messages::HostGroup, Status> {
+        names::host_group(&service.control.core.state(), self).map_err(status)
+    }
+}
+
 impl Finish<messages::AllowAccessResponse> for access::Allowed {
     async fn finish(self, service: &ManagementService) -> Result<messages::AllowAccessResponse, Status> {
         if let Some(id) = self.export {
             NewVolume { id, is_created: true }.finish(service).await?;
         }
-        Ok(self.response)
+        self.response(&service.control.core.state()).map_err(status)
     }
 }
 
 impl Finish<messages::DenyAccessResponse> for access::Denied {
     async fn finish(self, service: &ManagementService) -> Result<messages::DenyAccessResponse, Status> {
-        if let Some(name) = self.export.map(|name| name.to_string()) {
+        if access::is_unused_export(&service.control.core.state(), &self.volume) {
+            let name = self.volume.to_string();
             let delete =
                 messages::DeleteVolumeRequest { name, force: true, purge: true, ..Default::default() };
             service.delete_volume(Request::new(delete)).await?;

@@ -117,16 +117,12 @@ impl Call for messages::AttachPolicyRequest {
         audited(format!("policy {} {}{subjects}", if self.detach { "detach" } else { "attach" }, self.name))
     }
 
-    fn authorize(&self, service: &ManagementService, caller: &Caller) -> Result<(), Status> {
-        let (name, state) =
-            (self.name.parse::<PolicyName>().map_err(invalid_name)?, service.control.core.state());
+    fn authorize(&self, state: &ControlState, caller: &Caller) -> Result<(), Refusal> {
+        let name: PolicyName = self.name.parse()?;
         let is_replicated =
             state.policies().get(&name).is_some_and(|policy| policy.rules.replication.is_some());
         if caller.role < Role::Administrator && is_replicated {
-            return Err(error::status(
-                Code::PermissionDenied,
-                message!("policy-needs-administrator", policy = name),
-            ));
+            return Err(Refusal::Denied(message!("policy-needs-administrator", policy = name)));
         }
         Ok(())
     }

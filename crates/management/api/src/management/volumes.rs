@@ -1,6 +1,7 @@
 //! The calls for volumes and clones.
 
 use super::*;
+use gemel_cluster::state::ControlState;
 use gemel_plan::volumes::settings::{properties_of, retires};
 use gemel_rpc::claims;
 
@@ -37,10 +38,10 @@ impl Call for messages::CreateVolumeRequest {
         tenant.new_volume(&self.name, self.size_bytes, &mut self.labels, &mut self.if_not_exists)
     }
 
-    fn authorize(&self, service: &ManagementService, caller: &Caller) -> Result<(), Status> {
+    fn authorize(&self, state: &ControlState, caller: &Caller) -> Result<(), Refusal> {
         // The settings apply to a volume that exists already.
         let name = if self.if_not_exists { self.name.clone() } else { String::new() };
-        check_may_limit(service, caller.role, &messages::SetVolumeRequest { name, ..properties_of(self) })
+        check_may_limit(state, caller.role, &messages::SetVolumeRequest { name, ..properties_of(self) })
     }
 
     async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
@@ -48,11 +49,20 @@ impl Call for messages::CreateVolumeRequest {
         Ok(known.or_else(|| self.primary.parse().ok()).filter(|_| self.local || self.mirrored == Some(false)))
     }
 
+    async fn prepare(
+        &self,
+        service: &ManagementService,
+        _: &Caller,
+        input: &mut Input,
+    ) -> Result<(), Refusal> {
+        service.gather_pools(input, self.reserved_bytes).await
+    }
+
     async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
         // The new volume's ID must differ from that of every volume in the pool.
         service.control.inventory.reconcile().await?;
         plan.read_state(service.control.core.state());
-        service.gather_pools(plan, self.reserved_bytes).await
+        Ok(())
     }
 }
 
@@ -177,43 +187,49 @@ impl Call for messages::SetVolumeRequest {
         }
     }
 
-    fn authorize(&self, service: &ManagementService, caller: &Caller) -> Result<(), Status> {
-        check_may_limit(service, caller.role, self)
+    fn authorize(&self, state: &ControlState, caller: &Caller) -> Result<(), Refusal> {
+        check_may_limit(state, caller.role, self)
     }
 
     async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
         Ok(service.control.core.primary_of(&self.name))
     }
 
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        service.gather_pools(plan, self.reserved_bytes.unwrap_or(0)).await
+    async fn prepare(
+        &self,
+        service: &ManagementService,
+        _: &Caller,
+        input: &mut Input,
+    ) -> Result<(), Refusal> {
+        service.gather_pools(input, self.reserved_bytes.unwrap_or(0)).await
     }
 }
 
 /// Recovery points and deleted volumes give way to a quota or a reservation, and only administrators may destroy them.
 fn check_may_limit(
-    service: &ManagementService,
+    state: &ControlState,
     role: Role,
     wanted: &messages::SetVolumeRequest,
-) -> Result<(), Status> {
+) -> Result<(), Refusal> {
     if role >= Role::Administrator {
         return Ok(());
     }
-    let reason = service.control.core.look(|state| {
-        let record = wanted.name.parse().ok().and_then(|name| state.volume(&name));
-        let before = record.map(|record| record.limits).unwrap_or_default();
-        let is_lower = |bytes: u64| bytes > 0 && (before.quota_bytes == 0 || bytes < before.quota_bytes);
-        if wanted.quota_bytes.is_some_and(is_lower)
-            && record.is_some_and(|record| state.window_in_effect(record).is_some())
-        {
-            return Some(message!("quota-needs-administrator", volume = wanted.name));
+    let record = wanted.name.parse().ok().and_then(|name| state.volume(&name));
+    let before = record.map(|record| record.limits).unwrap_or_default();
+    let is_lower = |bytes: u64| bytes > 0 && (before.quota_bytes == 0 || bytes < before.quota_bytes);
+    if wanted.quota_bytes.is_some_and(is_lower)
+        && record.is_some_and(|record| state.window_in_effect(record).is_some())
+    {
+        return Err(Refusal::Denied(message!("quota-needs-administrator", volume = wanted.name)));
+    }
+    let at_risk =
+        state.volumes().find(|record| record.is_deleted() || state.window_in_effect(record).is_some());
+    match at_risk.filter(|_| wanted.reserved_bytes > Some(before.reserved_bytes)) {
+        Some(record) => {
+            Err(Refusal::Denied(message!("reservation-needs-administrator", volume = record.name)))
         }
-        let at_risk =
-            state.volumes().find(|record| record.is_deleted() || state.window_in_effect(record).is_some());
-        let at_risk = at_risk.filter(|_| wanted.reserved_bytes > Some(before.reserved_bytes))?;
-        Some(message!("reservation-needs-administrator", volume = at_risk.name))
-    });
-    reason.map_or(Ok(()), |reason| Err(error::status(Code::PermissionDenied, reason)))
+        None => Ok(()),
+    }
 }
 
 impl Call for messages::ResizeVolumeRequest {
@@ -336,11 +352,11 @@ impl Call for messages::AdoptVolumesRequest {
 
 impl ManagementService {
     /// What a plan needs to check a reservation.
-    async fn gather_pools(&self, plan: &mut Plan, reserved_bytes: u64) -> Result<(), Refusal> {
+    async fn gather_pools(&self, input: &mut Input, reserved_bytes: u64) -> Result<(), Refusal> {
         if reserved_bytes > 0 {
-            plan.input.other_pool = self.other_pool().await;
-            plan.input.report = self.control.data_plane.report().await?;
-            plan.input.outlook = self.control.data_plane.outlook();
+            input.other_pool = self.other_pool().await;
+            input.report = self.control.data_plane.report().await?;
+            input.outlook = self.control.data_plane.outlook();
         }
         Ok(())
     }

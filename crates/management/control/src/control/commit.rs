@@ -220,7 +220,6 @@ impl Commits {
         let entries = match state.counts_revisions() {
             true => vec![Command::Commit { revision, commands: commands.clone() }],
             false if state.check_format(&batch).is_ok() => vec![batch],
-            // A stored format may have no batches, and cannot be raised until a lost member is removed.
             false => commands.clone(),
         };
         match aside(self.core.apply(entries)).await {

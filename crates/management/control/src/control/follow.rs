@@ -34,12 +34,11 @@ impl Control {
         let Some(quorum) = self.core.quorum().cloned() else {
             loop {
                 let (changed, change_lock) = (self.core.changed(), self.core.change_lock().await);
-                // This fails only during a shutdown.
-                if self.data_plane.catch_up().await.is_ok() {
-                    self.volumes.open_local_volumes().await;
-                }
+                // A failed step is retried on the next pass.
+                let _ = self.data_plane.catch_up().await;
+                let is_done = self.volumes.purge().await.is_ok() & self.volumes.open_local_volumes().await;
                 drop(change_lock);
-                changed.await;
+                if is_done { changed.await } else { tokio::time::sleep(RETRY).await }
             }
         };
         let mut states = quorum.watch();

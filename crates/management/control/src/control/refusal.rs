@@ -12,6 +12,7 @@ pub fn status(refusal: Refusal) -> Status {
         Refusal::Invalid(message) => (Code::InvalidArgument, message),
         Refusal::NotFound(message) => (Code::NotFound, message),
         Refusal::Exists(message) => (Code::AlreadyExists, message),
+        Refusal::Denied(message) => (Code::PermissionDenied, message),
         Refusal::Impossible(message) | Refusal::Unknown(message) => (Code::FailedPrecondition, message),
         Refusal::Stale(message) | Refusal::Elsewhere(message) => (Code::Aborted, message),
         Refusal::Silent(message) => (Code::Unavailable, message),

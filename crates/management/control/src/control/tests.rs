@@ -266,17 +266,21 @@ fn a_node_joins_no_group_whose_leader_knows_another_epoch() {
 }
 
 #[test]
-fn a_new_volume_is_opened_although_its_caller_has_left() {
+fn volumes_are_opened_and_freed_although_their_callers_have_left() {
     let place = tempfile::tempdir().unwrap();
     let (control, mut requests, _writer, runtime) = node(place.path());
     let create =
         messages::CreateVolumeRequest { name: "data".to_owned(), size_bytes: 1 << 30, ..Default::default() };
+    let delete = Command::DeleteVolume { name: "data".parse().unwrap(), force: true, deleted_unix_ms: 2 };
+    runtime.block_on(control.core.apply(vec![create_data(), delete])).unwrap();
     runtime.block_on(control.commits.carry_out(|plan| create.plan(plan))).unwrap();
     let data_plane = async {
+        let mut freed = None;
         loop {
             match requests.recv().await.unwrap() {
                 Request::CatchUp(.., reply) => drop(reply.send(Ok(()))),
-                Request::OpenVolume(spec, _) => break spec.name,
+                Request::DeleteVolume(id, reply) => freed = reply.send(Ok(())).ok().map(|()| id),
+                Request::OpenVolume(spec, _) => break (freed, spec.id),
                 _ => {}
             }
         }
@@ -284,7 +288,7 @@ fn a_new_volume_is_opened_although_its_caller_has_left() {
     let portals = OwnPortals::new(&control.config);
     runtime.block_on(async {
         tokio::select! {
-            name = data_plane => assert_eq!(name, "data"),
+            ids = data_plane => assert_eq!(ids, (Some(VolumeId(1)), VolumeId(2))),
             () = Arc::new(control).follow(portals) => panic!("it no longer follows"),
         }
     });

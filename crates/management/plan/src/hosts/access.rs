@@ -22,16 +22,18 @@ use gemel_model::impact::Purpose;
 use gemel_rpc::management as messages;
 use gemel_scsi::reservation::PersistedReservations;
 
+/// An entry of an access list. It is read after the commit, on which the name of a new subsystem depends.
 pub struct Allowed {
-    pub response: messages::AllowAccessResponse,
+    volume: VolumeName,
+    initiator: AllowedInitiator,
     /// A new export, which has to be served first.
     pub export: Option<VolumeId>,
 }
 
 pub struct Denied {
     pub response: messages::DenyAccessResponse,
-    /// An export that nobody needs any more.
-    pub export: Option<VolumeName>,
+    /// It is deleted if it is an [unused export](is_unused_export) once its hosts have lost their access.
+    pub volume: VolumeName,
 }
 
 impl Planner for messages::AllowAccessRequest {
@@ -78,19 +80,31 @@ impl Planner for messages::AllowAccessRequest {
             plan.warn([message!("access-still-writable", initiator, volume)]);
         }
         plan.warn(missing_initiators(&after, &volume, &initiator, after.is_nvme(record.id)));
-        let shown =
-            entries(&after, &[&record]).into_iter().find(|entry| entry.initiator == initiator.to_string());
-        let shown =
-            shown.ok_or_else(|| Refusal::NotFound(message!("access-entry-not-found", initiator, volume)))?;
+        let export = plan.facts.state.volume_by_id(record.id).is_none().then_some(record.id);
+        let allowed = Allowed { volume, initiator, export };
         if is_changed {
-            log_allowed(plan, &initiator, &shown);
+            log_allowed(plan, &allowed.initiator, &allowed.entry(&after)?);
         }
-        let messages::AccessEntry { volume, target, lun, read_only, .. } = shown;
-        let wwid = identity(&after, &record).wwid;
-        Ok(Allowed {
-            response: messages::AllowAccessResponse { volume, target, wwid, lun, read_only },
-            export: plan.facts.state.volume_by_id(record.id).is_none().then_some(record.id),
-        })
+        Ok(allowed)
+    }
+}
+
+impl Allowed {
+    /// The call's response in this state.
+    ///
+    /// # Errors
+    /// If the entry has been removed again.
+    pub fn response(&self, state: &ControlState) -> Result<messages::AllowAccessResponse, Refusal> {
+        let wwid = state.volume(&self.volume).map(|record| identity(state, record).wwid).unwrap_or_default();
+        let messages::AccessEntry { volume, target, lun, read_only, .. } = self.entry(state)?;
+        Ok(messages::AllowAccessResponse { volume, target, wwid, lun, read_only })
+    }
+
+    fn entry(&self, state: &ControlState) -> Result<messages::AccessEntry, Refusal> {
+        let Self { volume, initiator, .. } = self;
+        let found =
+            list(state, volume.as_str())?.into_iter().find(|entry| entry.initiator == initiator.to_string());
+        found.ok_or_else(|| Refusal::NotFound(message!("access-entry-not-found", initiator, volume)))
     }
 }
 
@@ -118,16 +132,8 @@ impl Planner for messages::DenyAccessRequest {
         check_widening(plan, &before);
         plan.log("access-denied", message!("access-removed", initiator, volume));
         let after = plan.state();
-        let record = after.volume(&volume);
         let others = covering(&after, volume.as_str(), &initiator).into_iter().map(|entry| entry.initiator);
-        // Purging an export would take its deleted clones too.
-        let is_unused = |record: &VolumeRecord| {
-            record.is_snapshot_export && record.access.is_empty() && after.clones(record.id).next().is_none()
-        };
-        Ok(Denied {
-            response: messages::DenyAccessResponse { still_allowed_by: others.collect() },
-            export: record.is_some_and(is_unused).then(|| volume.clone()),
-        })
+        Ok(Denied { response: messages::DenyAccessResponse { still_allowed_by: others.collect() }, volume })
     }
 }
 
@@ -163,7 +169,14 @@ pub fn export_of(state: &ControlState, origin: VolumeId, snapshot: &str) -> Opti
     state.clones(origin).find(is_it).map(|record| record.name.clone())
 }
 
-/// The same, after adding that volume if necessary.
+/// Whether a volume exports a snapshot to nobody, and has no clones. Purging it would take its deleted clones too.
+pub fn is_unused_export(state: &ControlState, volume: &VolumeName) -> bool {
+    state.volume(volume).is_some_and(|record| {
+        record.is_snapshot_export && record.access.is_empty() && state.clones(record.id).next().is_none()
+    })
+}
+
+/// The name of the volume that exports a snapshot, after adding that volume if necessary.
 fn export(plan: &mut Plan, volume: &str, snapshot: &str) -> Result<VolumeName, Refusal> {
     let state = plan.state();
     if let Some(known) = export_of(&state, plan.volume(volume)?.id, snapshot) {

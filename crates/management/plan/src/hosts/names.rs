@@ -19,7 +19,7 @@ use gemel_rpc::management as messages;
 impl Planner for messages::ChangeHostRequest {
     const PURPOSE: Purpose = Purpose::SETS_ACCESS;
     const CHANGES_ACCESS: bool = true;
-    type Outcome = messages::NamedHost;
+    type Outcome = HostName;
 
     fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal> {
         let host = host_name(&self.name)?;
@@ -39,13 +39,11 @@ impl Planner for messages::ChangeHostRequest {
         plan.warn(strangers(&AllowedInitiator::Host(host.clone()), &before, &removed));
         let command = HostCommand::Change { name: host.clone(), added, removed };
         let is_changed = change_members(plan, Command::Hosts(command))?;
-        let named = named_hosts(&plan.state()).into_iter().find(|named| named.name == host.as_str());
-        let named = named.ok_or_else(|| no_such_host(&host))?;
         if is_changed {
-            let message = message!("host-changed", host, initiators = named.initiators.join(", "));
-            plan.log("host-changed", message).with("host", host);
+            let initiators = named_host(&plan.state(), &host)?.initiators.join(", ");
+            plan.log("host-changed", message!("host-changed", host, initiators)).with("host", &host);
         }
-        Ok(named)
+        Ok(host)
     }
 }
 
@@ -67,7 +65,7 @@ impl Planner for messages::RemoveHostRequest {
 impl Planner for messages::ChangeHostGroupRequest {
     const PURPOSE: Purpose = Purpose::SETS_ACCESS;
     const CHANGES_ACCESS: bool = true;
-    type Outcome = messages::HostGroup;
+    type Outcome = HostGroupName;
 
     fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal> {
         let (name, state): (HostGroupName, _) = (self.name.parse()?, plan.state());
@@ -87,8 +85,7 @@ impl Planner for messages::ChangeHostGroupRequest {
         )? {
             plan.log("host-group-changed", message).with("group", &name);
         }
-        let group = host_groups(&plan.state()).into_iter().find(|group| group.name == name.as_str());
-        group.ok_or_else(|| Rejection::NoSuchHostGroup(name).into())
+        Ok(name)
     }
 }
 
@@ -105,6 +102,23 @@ impl Planner for messages::RemoveHostGroupRequest {
         plan.log("host-group-changed", message!("host-group-removed", group)).with("group", group);
         Ok(Self::Outcome {})
     }
+}
+
+/// One host. The name of its subsystem is known only after the commit that creates it.
+///
+/// # Errors
+/// If there is no such host.
+pub fn named_host(state: &ControlState, host: &HostName) -> Result<messages::NamedHost, Refusal> {
+    named_hosts(state).into_iter().find(|named| named.name == host.as_str()).ok_or_else(|| no_such_host(host))
+}
+
+/// The same for a group.
+///
+/// # Errors
+/// If there is no such group.
+pub fn host_group(state: &ControlState, name: HostGroupName) -> Result<messages::HostGroup, Refusal> {
+    let found = host_groups(state).into_iter().find(|group| group.name == name.as_str());
+    found.ok_or_else(|| Rejection::NoSuchHostGroup(name).into())
 }
 
 pub fn named_hosts(state: &ControlState) -> Vec<messages::NamedHost> {

@@ -3,6 +3,7 @@
 //! Guarantees: hosts see a size only after the pool has stored it in the label. Data beyond a volume's end is freed only if
 //! its record says that it was shrunk, or for a growth.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -59,11 +60,17 @@ impl Follower {
         }
         let follower = self.clone();
         gemel_threads::spawn_local(async move {
+            let mut reported = BTreeSet::new();
             while !follower.unfitted.borrow().is_empty() {
                 for id in follower.unfitted.take() {
-                    if !follower.fit(id).await.unwrap_or(false) {
-                        follower.unfitted.borrow_mut().insert(id);
+                    match follower.fit(id).await {
+                        Ok(true) => continue,
+                        Err(error) if reported.insert(id) => {
+                            tracing::warn!(volume = id.0, %error, "cannot resize the volume; trying again");
+                        }
+                        _ => {}
                     }
+                    follower.unfitted.borrow_mut().insert(id);
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             }

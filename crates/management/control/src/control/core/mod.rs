@@ -29,7 +29,7 @@ use gemel_node::state_directory::StateDirectory;
 use gemel_node::volume_spec::volume_spec;
 use gemel_peer::quorum::{PeerStatus, QuorumHandle};
 use gemel_plan::volumes::{check_not_replica, check_writable};
-pub(super) use gemel_plan::{changed, clamp, volumes::has_copy, volumes::mirrored};
+pub(super) use gemel_plan::{clamp, volumes::has_copy, volumes::mirrored};
 
 /// The control state, and what every change of it needs.
 pub struct Core {
@@ -365,6 +365,11 @@ impl Core {
         }
         Ok(record)
     }
+}
+
+/// Whether idempotent commands changed anything.
+pub(super) fn changed(outcomes: &[Outcome]) -> bool {
+    outcomes.iter().any(Outcome::is_change)
 }
 
 const MAX_ENDINGS: usize = 1024;

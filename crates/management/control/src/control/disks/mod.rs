@@ -129,7 +129,7 @@ impl Disks {
         let pool = self.data_plane.report().await?.pool;
         let (listed, otherwise) = match changed {
             ChangedDisk::Out(disk) => {
-                (pool.disks.iter().find(|listed| listed.id == disk.id && listed.slot.is_some()), disk)
+                (pool.disks.iter().find(|listed| listed.id == disk.id && listed.slot.is_some()), *disk)
             }
             ChangedDisk::New { path, has_predecessor } => {
                 let is_successor = |disk: &&DiskReport| has_predecessor && replaced_by(&pool, disk).is_some();

@@ -259,7 +259,9 @@ impl Volumes {
                 Err(error) => outcome = Err(error.into()),
             }
         }
-        outcome = self.core.apply_together(purged).await.and(outcome);
+        if !purged.is_empty() {
+            outcome = self.core.apply_together(purged).await.and(outcome);
+        }
         self.data_plane.catch_up().await.and(outcome)
     }
 }

@@ -146,18 +146,15 @@ impl Volumes {
         specs
     }
 
-    /// Opens the local volumes that are not open yet. The same error is reported only once. The caller holds the change lock.
-    pub(super) async fn open_local_volumes(&self) {
-        let state = self.core.state();
+    /// Opens the local volumes that are not open yet. Returns whether all are open now. The same error is reported
+    /// only once. The caller holds the change lock.
+    pub(super) async fn open_local_volumes(&self) -> bool {
+        let (state, mut are_open) = (self.core.state(), true);
         self.opened
             .lock()
             .retain(|id| state.volume_by_id(*id).is_none_or(|record| record.redundancy == Redundancy::Local));
-        // On a single node, each attempt may change the state, and so cause the next.
-        let is_due = |spec: &VolumeSpec| {
-            !self.opened.lock().contains(&spec.id)
-                && (self.core.quorum().is_some() || !self.open_failures.lock().contains_key(&spec.id))
-        };
-        for spec in self.core.volume_specs().into_iter().filter(is_due) {
+        for spec in self.core.volume_specs().into_iter().filter(|spec| !self.opened.lock().contains(&spec.id))
+        {
             let (id, name) = (spec.id, spec.name.clone());
             match self.open_local(spec).await {
                 Ok(()) => {
@@ -165,6 +162,7 @@ impl Volumes {
                     tracing::info!(volume = name, "volume is online");
                 }
                 Err(error) => {
+                    are_open = false;
                     let text = error.to_string();
                     if self.open_failures.lock().insert(id, text.clone()).as_ref() != Some(&text) {
                         let message = message!("local-volume-open-failed", volume = name, error);
@@ -173,6 +171,7 @@ impl Volumes {
                 }
             }
         }
+        are_open
     }
 
     /// The quota usage of the volumes that this node serves and that have a quota.
