@@ -49,7 +49,8 @@ pub(super) struct Links {
     key: RefCell<Option<gemel_cluster::state::secret::Secret>>,
     /// The standby streams have yet to be opened with it.
     is_key_new: std::cell::Cell<bool>,
-    listeners: RefCell<Vec<JoinHandle<()>>>,
+    /// Locked while they close, so that the port is not opened again before it is free.
+    listeners: tokio::sync::Mutex<Vec<JoinHandle<()>>>,
     channels: RefCell<BTreeMap<Target, ReplicationClient<Channel>>>,
     /// The targets that have an open standby stream from this node.
     reached: RefCell<BTreeSet<Target>>,
@@ -73,11 +74,16 @@ impl Links {
         if self.key.replace(key.clone()).is_some_and(|former| Some(former) != key) {
             self.is_key_new.set(true);
             drop((self.channels.take(), self.reached.take(), self.standby.take()));
-            for listener in self.listeners.take() {
-                listener.abort();
-                // Its port is free once it has ended.
-                let _ = listener.await;
-            }
+            self.stop_listening().await;
+        }
+    }
+
+    async fn stop_listening(&self) {
+        let mut listeners = self.listeners.lock().await;
+        for listener in listeners.drain(..) {
+            listener.abort();
+            // Its port is free once it has ended.
+            let _ = listener.await;
         }
     }
 
@@ -114,7 +120,7 @@ impl Links {
             let refusal = if is_called {
                 links.start_listening().await.err()
             } else {
-                links.listeners.take().iter().for_each(JoinHandle::abort);
+                links.stop_listening().await;
                 None
             };
             let fault = refusal.as_ref().map(Refusal::to_message);
@@ -135,10 +141,10 @@ impl Links {
     /// Opens the replication port, unless it is open. Returns its addresses.
     pub(super) async fn start_listening(&self) -> Result<Vec<SocketAddr>, Refusal> {
         self.forget_former_key().await;
-        if self.listeners.borrow().is_empty() {
+        if self.listeners.lock().await.is_empty() {
             let identity = self.control.remotes.remote_identity().await?;
             self.forget_former_key().await;
-            let mut listeners = self.listeners.borrow_mut();
+            let mut listeners = self.listeners.lock().await;
             let unavailable = Refusal::Impossible;
             let open = |address: &SocketAddr| {
                 let listener = listen(*address, "replication", "replication.listen").map_err(Message::plain);
