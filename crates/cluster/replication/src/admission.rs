@@ -10,6 +10,7 @@ use super::pairing::paired;
 use super::points::{self, cut_name};
 use super::roles::valid_schedule;
 use super::{Event, Failure, FailureKind, Replicator, Site};
+use crate::Inquiry;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{RemoteName, VolumeName};
 use gemel_cluster::state::ControlState;
@@ -33,11 +34,19 @@ impl<S: Site> Replicator<S> {
         }
         match (&own.role, &offer.intent) {
             (ReplicationRole::Replica(_), _) if !self.site.state(|state| is_taking_copy(state, id)) => {}
-            (ReplicationRole::Source(_), Intent::CheckReverse) => self.check_unused(&record).await?,
+            (ReplicationRole::Source(_), Intent::CheckReverse) => {
+                drop(self.inquire(Inquiry::CheckUnused([record.id].into())).await?)
+            }
             (ReplicationRole::Source(_), Intent::Reverse) => {
-                self.check_unused(&record).await?;
+                self.inquire(Inquiry::CheckUnused([record.id].into())).await?;
                 if self.is_handed_back(&record, &own).await? || mutant::is(Mutant::ReversedWithoutConsent) {
-                    self.become_replica(&record, Some(own.revision), own).await?;
+                    let mut own = own;
+                    crate::roles::make_replica(&mut own, self.now_ms());
+                    self.site
+                        .apply(ReplicationCommand::Swap(
+                            [(record.id, (Some(own.revision), Some(own)))].into(),
+                        ))
+                        .await?;
                     self.site.log(id, Event::Reversed(remote.clone()));
                 } else {
                     Box::pin(self.create_copy(id)).await?;

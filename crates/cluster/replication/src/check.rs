@@ -14,9 +14,8 @@ use gemel_cluster::state::volume::VolumeRecord;
 
 impl<S: Site> Replicator<S> {
     /// Asks the remote about a volume.
-    pub(super) async fn ask(&self, record: &VolumeRecord, own: &Replication) -> Result<Holding, Failure> {
-        let cut = own.source().and_then(|source| source.last).map(|cut| cut.id);
-        match self.offer(record, own, Intent::Check, Some(Question { cut })).await?.1 {
+    async fn ask(&self, record: &VolumeRecord, own: &Replication) -> Result<Holding, Failure> {
+        match self.offer(record, own, Intent::Check).await?.1 {
             Control::Holds(holding) => Ok(holding),
             _ => Err(too_old(&own.remote)),
         }

@@ -39,6 +39,8 @@ pub enum FailureKind {
     Invalid,
     /// The volume, remote or replication does not exist.
     NotFound,
+    /// A [`crate::Draft`] lacks a finding.
+    Unanswered,
     /// Anything else. An administrator probably has to act.
     #[serde(other)]
     Refused,
@@ -51,7 +53,7 @@ impl FailureKind {
 
     /// Whether it usually passes without an administrator.
     pub fn is_transient(self) -> bool {
-        matches!(self, Self::Link | Self::Elsewhere | Self::Stale)
+        matches!(self, Self::Link | Self::Elsewhere | Self::Stale | Self::Unanswered)
     }
 }
 

@@ -7,16 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::admission::refused;
 use super::names::spare;
+use super::pairing::inherit_limits;
+use super::records::find_by_id;
 use super::records::{Group, group_of, superseded};
 use super::recovery::rehearsal::check_not_member;
+use super::roles::new_record;
 use super::roles::{check_group_size, request};
+use super::{Draft, all};
 use super::{Event, Failure, FailureKind, Replicator, Settings, Site};
 use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{PolicyName, RemoteName};
+use gemel_cluster::state::Command;
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::replication::{Replication, ReplicationCommand, ReplicationRole, SourceState};
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{ControlState, Rejection};
 use gemel_message::{Message, message};
 
 /// Volumes that a policy replicates at one cut: the disks of a machine.
@@ -69,8 +74,11 @@ impl<S: Site> Replicator<S> {
                         // The remote frees the names that the new volumes need.
                         let announced =
                             if known.is_none() { self.announce(&group.remote).await } else { Ok(()) };
-                        let outcome =
-                            if announced.is_ok() { self.follow(&group).await } else { announced.clone() };
+                        let outcome = if announced.is_ok() {
+                            self.perform(|draft| follow(draft, &group)).await.flatten()
+                        } else {
+                            announced.clone()
+                        };
                         let is_down =
                             outcome.as_ref().is_err_and(|failure| failure.kind == FailureKind::Link);
                         reached
@@ -92,141 +100,6 @@ impl<S: Site> Replicator<S> {
         self.failed_groups.replace(failed);
         reasons
     }
-
-    async fn follow(&self, group: &PolicyGroup) -> Result<(), Failure> {
-        let (mut members, mut newcomers, mut outcome) = (BTreeSet::new(), Newcomers::new(), Ok(()));
-        check_group_size(group.volumes.len())?;
-        for id in group.volumes.iter().copied() {
-            let (record, known) = self.find_by_id(id).map_err(|_| superseded())?;
-            if known.is_none() {
-                // Its group could not be cut until the import ends.
-                if record.import.is_some() {
-                    continue;
-                }
-                match self.new_source(&record, &group.remote).await {
-                    Ok(own) => drop(newcomers.insert(id, (None, own))),
-                    Err(failure) if failure.kind.is_transient() => return Err(of_volume(&record, failure)),
-                    Err(failure) => {
-                        outcome = outcome.and(Err(of_volume(&record, failure)));
-                        continue;
-                    }
-                }
-            }
-            members.insert(id);
-        }
-        if !self.site.state(|state| is_formed(state, &members, group.settings)) {
-            let others = self.site.state(|state| companions(state, &members));
-            // An administrator's larger group keeps its schedule.
-            let settings = if others.is_empty() { group.settings } else { Settings::default() };
-            self.form(&(&members | &others), &newcomers, (&group.remote, settings), others.is_empty())
-                .await?;
-        }
-        outcome
-    }
-
-    /// The record of a new source, under a name that the remote accepts.
-    pub(super) async fn new_source(
-        &self,
-        record: &VolumeRecord,
-        remote: &RemoteName,
-    ) -> Result<Replication, Failure> {
-        self.site.state(|state| check_not_member(state, record))?;
-        let (id, is_promised) = self.site.state(|state| {
-            let is_rival = |other: &Replication| {
-                (&other.remote, &other.remote_volume) == (remote, &record.name)
-                    && other.source().is_some_and(|source| source.last.is_none())
-            };
-            (state.volume_uuid(record), state.replications().any(|(_, other)| is_rival(other)))
-        });
-        self.inherit_limits(record, None, remote).await?;
-        let mut own = Replication { id: Some(id), ..self.new_record(remote, &record.name) };
-        let mut asked = self.ask(record, &own).await;
-        // A remote that has not accepted the announcement frees no name.
-        if is_promised || asked.as_ref().is_err_and(|failure| failure.kind == FailureKind::Refused) {
-            own.remote_volume = spare(&record.name, id);
-            asked = self.ask(record, &own).await;
-        }
-        own.remote_volume = asked?.name.unwrap_or(own.remote_volume);
-        Ok(own)
-    }
-
-    /// Makes `members` one group, and requests a transfer. Those that are not newcomers must be sources that are not paused.
-    pub(super) async fn form(
-        &self,
-        members: &BTreeSet<VolumeId>,
-        newcomers: &Newcomers,
-        (remote, settings): (&RemoteName, Settings),
-        is_automatic: bool,
-    ) -> Result<(), Failure> {
-        check_group_size(members.len())?;
-        let (mut records, mut names) = (Vec::new(), Vec::new());
-        for id in members.iter().copied() {
-            let (record, known) = self.find_by_id(id)?;
-            let known = known
-                .filter(|replication| is_sent_to(replication, remote))
-                .map(|replication| (Some(replication.revision), replication));
-            let (expected, own) = newcomers.get(&id).cloned().or(known).ok_or_else(superseded)?;
-            records.push((id, expected, own));
-            names.push(record.name);
-        }
-        let known = records
-            .iter()
-            .min_by_key(|(_, expected, replication)| (expected.is_none(), replication.every_seconds));
-        let (first, _, schedule) = known.cloned().ok_or_else(superseded)?;
-        let (every_seconds, objective_seconds) = settings.usable_schedule(Some(&schedule));
-        let group = self.group_number(members, is_automatic);
-        let swap = records.into_iter().map(|(id, expected, replication)| {
-            let source = SourceState {
-                pending: None,
-                is_sent: false,
-                ..replication.source().cloned().unwrap_or_default()
-            };
-            let mut replication = Replication {
-                role: ReplicationRole::Source(source),
-                group,
-                every_seconds,
-                objective_seconds,
-                ..replication
-            };
-            request(&mut replication, false);
-            (id, (expected, Some(replication)))
-        });
-        self.site.apply(ReplicationCommand::Swap(swap.collect())).await?;
-        self.site.log(first, Event::GroupFormed(remote.clone(), names));
-        Ok(())
-    }
-
-    /// A group that only gains volumes keeps its number, so that its replicas stay together meanwhile.
-    pub(super) fn group_number(&self, members: &BTreeSet<VolumeId>, is_to_be_automatic: bool) -> u64 {
-        let whole = self.site.state(|state| {
-            let is_kept = |group: &Group| {
-                group.iter().all(|(id, replication)| {
-                    members.contains(id)
-                        && replication.source().is_some()
-                        && is_automatic(replication.group) == is_to_be_automatic
-                })
-            };
-            let mut seen = BTreeSet::new();
-            let is_new = |id: &&VolumeId| {
-                state.replication(**id).is_some_and(|replication| {
-                    seen.insert((&replication.remote, replication.group, replication.source().is_some()))
-                })
-            };
-            let groups = members.iter().filter(is_new).filter_map(|id| group_of(state, *id).ok());
-            Some(groups.filter(is_kept).max_by_key(Group::len)?.pop_first()?.1.group)
-        });
-        whole.unwrap_or_else(|| match is_to_be_automatic {
-            true => automatic_number(self.runtime.random()),
-            false => self.runtime.random(),
-        })
-    }
-
-    pub(super) fn find_by_id(&self, id: VolumeId) -> Result<(VolumeRecord, Option<Replication>), Failure> {
-        self.site.state(|state| {
-            let record = state.volume_by_id(id).filter(|record| !record.is_deleted());
-            Ok((record.ok_or(Rejection::NoSuchVolumeId(id))?.clone(), state.replication(id).cloned()))
-        })
-    }
 }
 
 /// The outcome for a group with a volume that is paused, promoted or sent elsewhere.
@@ -238,6 +111,119 @@ pub(super) fn left_alone(state: &ControlState, group: &PolicyGroup) -> Option<Re
     Some(records().find(|record| state.replication(record.id).is_none()).map_or(Ok(()), |record| {
         Err(refused(message!("policy-group-not-replicated", volume = record.name, other = other.name)))
     }))
+}
+
+/// Forms a policy's group. The inner error is that of the first volume that is left out.
+fn follow(draft: &mut dyn Draft, group: &PolicyGroup) -> Result<Result<(), Failure>, Failure> {
+    let (state, mut members, mut newcomers, mut outcome) =
+        (draft.state(), BTreeSet::new(), Newcomers::new(), Ok(()));
+    check_group_size(group.volumes.len())?;
+    all(group.volumes.iter().map(|id| {
+        match find_by_id(&state, *id).map_err(|_| superseded())? {
+            (_, Some(_)) => drop(members.insert(*id)),
+            // Its group could not be cut until the import ends.
+            (record, None) if record.import.is_some() => {}
+            (record, None) => match new_source(draft, record, &group.remote) {
+                Ok(own) => drop((members.insert(*id), newcomers.insert(*id, (None, own)))),
+                Err(failure) if failure.kind.is_transient() => return Err(of_volume(record, failure)),
+                Err(failure) => outcome = outcome.clone().and(Err(of_volume(record, failure))),
+            },
+        }
+        Ok(())
+    }))?;
+    if !is_formed(&state, &members, group.settings) {
+        let others = companions(&state, &members);
+        // An administrator's larger group keeps its schedule.
+        let settings = if others.is_empty() { group.settings } else { Settings::default() };
+        form(draft, &(&members | &others), &newcomers, (&group.remote, settings), others.is_empty())?;
+    }
+    Ok(outcome)
+}
+
+/// The record of a new source, under a name that the remote accepts.
+pub(super) fn new_source(
+    draft: &mut dyn Draft,
+    record: &VolumeRecord,
+    remote: &RemoteName,
+) -> Result<Replication, Failure> {
+    let state = draft.state();
+    check_not_member(&state, record)?;
+    inherit_limits(draft, record, remote)?;
+    let is_promised = state.replications().any(|(_, other)| {
+        (&other.remote, &other.remote_volume) == (remote, &record.name)
+            && other.source().is_some_and(|source| source.last.is_none())
+    });
+    let id = state.volume_uuid(record);
+    let mut own = Replication { id: Some(id), ..new_record(draft, record, remote) };
+    match draft.ask(record, &own) {
+        Err(failure) if failure.kind != FailureKind::Refused && !is_promised => return Err(failure),
+        Ok(_) if !is_promised => {}
+        // A remote that has not accepted the announcement frees no name.
+        _ => own.remote_volume = spare(&record.name, id),
+    }
+    own.remote_volume = draft.ask(record, &own)?.name.unwrap_or(own.remote_volume);
+    Ok(own)
+}
+
+/// Makes `members` one group, and requests a transfer. Those that are not newcomers must be sources that are not paused.
+pub(super) fn form(
+    draft: &mut dyn Draft,
+    members: &BTreeSet<VolumeId>,
+    newcomers: &Newcomers,
+    (remote, settings): (&RemoteName, Settings),
+    is_automatic: bool,
+) -> Result<(), Failure> {
+    check_group_size(members.len())?;
+    let (state, mut records, mut names) = (draft.state(), Vec::new(), Vec::new());
+    for id in members.iter().copied() {
+        let (record, known) = find_by_id(&state, id)?;
+        let known = known
+            .filter(|replication| is_sent_to(replication, remote))
+            .map(|replication| (Some(replication.revision), replication.clone()));
+        let (expected, own) = newcomers.get(&id).cloned().or(known).ok_or_else(superseded)?;
+        records.push((id, expected, own));
+        names.push(record.name.clone());
+    }
+    let known = records
+        .iter()
+        .min_by_key(|(_, expected, replication)| (expected.is_none(), replication.every_seconds));
+    let (first, _, schedule) = known.cloned().ok_or_else(superseded)?;
+    let (every_seconds, objective_seconds) = settings.usable_schedule(Some(&schedule));
+    let group = group_number(draft, members, is_automatic);
+    let swap = records.into_iter().map(|(id, expected, replication)| {
+        let source = replication.source().cloned().unwrap_or_default();
+        let role = ReplicationRole::Source(SourceState { pending: None, is_sent: false, ..source });
+        let mut replication = Replication { role, group, every_seconds, objective_seconds, ..replication };
+        request(&mut replication, false);
+        (id, (expected, Some(replication)))
+    });
+    draft.apply(vec![Command::Replicate(ReplicationCommand::Swap(swap.collect()))])?;
+    draft.log(first, Event::GroupFormed(remote.clone(), names));
+    Ok(())
+}
+
+/// A group that only gains volumes keeps its number, so that its replicas stay together meanwhile.
+pub(super) fn group_number(draft: &dyn Draft, members: &BTreeSet<VolumeId>, is_to_be_automatic: bool) -> u64 {
+    let (state, mut seen) = (draft.state(), BTreeSet::new());
+    let is_kept = |group: &Group| {
+        group.iter().all(|(id, replication)| {
+            members.contains(id)
+                && replication.source().is_some()
+                && is_automatic(replication.group) == is_to_be_automatic
+        })
+    };
+    let is_new = |id: &&VolumeId| {
+        state.replication(**id).is_some_and(|replication| {
+            seen.insert((&replication.remote, replication.group, replication.source().is_some()))
+        })
+    };
+    let groups = members.iter().filter(is_new).filter_map(|id| group_of(&state, *id).ok());
+    let random = draft.random("group", members.first().copied().unwrap_or(VolumeId(0)));
+    match groups.filter(is_kept).max_by_key(Group::len).and_then(|mut whole| whole.pop_first()) {
+        Some((_, member)) => member.group,
+        None if is_to_be_automatic => automatic_number(random),
+        None => random,
+    }
 }
 
 /// Whether these volumes are sent at one cut with this schedule, or within an administrator's larger group.

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 
 use super::admission::refused;
-use super::{Event, Failure, Replicator, Site};
+use super::{Event, Failure, Site};
+use crate::{Draft, Inquiry};
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_cluster::state::remote::{Remote, RemotePolicy};
-use gemel_cluster::state::replication::{Replication, ReplicationCommand};
+use gemel_cluster::state::replication::ReplicationCommand;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::message;
@@ -90,45 +91,39 @@ pub fn removal(state: &ControlState, name: &RemoteName) -> Result<Vec<Replicatio
     Ok(std::iter::once(first).chain(unused.map(|(name, _)| remove(name))).collect())
 }
 
-impl<S: Site> Replicator<S> {
-    /// Prepares to replicate a volume with the remote `to`, whose retention then applies to its recovery points. That
-    /// remote inherits the limits of the volume's present one. If those are unknown, no point may expire as a result.
-    pub(super) async fn inherit_limits(
-        &self,
-        record: &VolumeRecord,
-        known: Option<&Replication>,
-        to: &RemoteName,
-    ) -> Result<(), Failure> {
-        let mut remote = self.site.state(|state| paired(state, to).cloned())?;
-        if known.is_some_and(|known| known.remote == *to) {
-            return Ok(());
-        }
-        let Some(former) = self.site.state(|state| Some(state.remote(&known?.remote).ok()?.policy.clone()))
-        else {
-            // A point's age counts from when the next one arrived.
-            let second_ms = self.site.recovery_point_times(record.id).await?.into_iter().nth(1);
-            let seconds = second_ms.map_or(0, |unix_ms| self.now_ms().saturating_sub(unix_ms) / 1000);
-            let (volume, days) = (&record.name, seconds / DAY_SECONDS + 1);
-            return match seconds > remote.policy.keep_seconds {
-                true => Err(refused(message!("replica-points-would-expire", volume, remote = to, days))),
-                false => Ok(()),
-            };
-        };
-        let before = remote.policy.clone();
-        remote.policy.keep_seconds = before.keep_seconds.max(former.keep_seconds);
-        // The quota was not meant for other volumes.
-        let is_new = self
-            .site
-            .state(|state| state.all_replications().all(|(_, replication)| replication.remote != *to));
-        if is_new && before.quota_bytes == 0 {
-            remote.policy.quota_bytes = former.quota_bytes;
-        }
-        if remote.policy != before {
-            self.site.apply(ReplicationCommand::SetRemote(to.clone(), remote)).await?;
-            self.site.log(record.id, Event::LimitsInherited(to.clone()));
-        }
-        Ok(())
+/// Prepares to replicate a volume with the remote `to`, whose retention then applies to its recovery points. That
+/// remote inherits the limits of the volume's present one. If those are unknown, no point may expire as a result.
+pub(super) fn inherit_limits(
+    draft: &mut dyn Draft,
+    record: &VolumeRecord,
+    to: &RemoteName,
+) -> Result<(), Failure> {
+    let state = draft.state();
+    let (known, mut remote) = (state.replication(record.id), paired(&state, to)?.clone());
+    if known.is_some_and(|known| known.remote == *to) {
+        return Ok(());
     }
+    let Some(Remote { policy: former, .. }) = known.and_then(|known| state.remote(&known.remote).ok()) else {
+        // A point's age counts from when the next one arrived.
+        let second_ms = draft.inquire(Inquiry::PointTimes(record.id))?.times_ms.into_iter().nth(1);
+        let seconds = second_ms.map_or(0, |unix_ms| draft.now_ms().saturating_sub(unix_ms) / 1000);
+        let (volume, days) = (&record.name, seconds / DAY_SECONDS + 1);
+        return match seconds > remote.policy.keep_seconds {
+            true => Err(refused(message!("replica-points-would-expire", volume, remote = to, days))),
+            false => Ok(()),
+        };
+    };
+    let before = remote.policy.clone();
+    remote.policy.keep_seconds = before.keep_seconds.max(former.keep_seconds);
+    // The quota was not meant for other volumes.
+    if before.quota_bytes == 0 && state.all_replications().all(|(_, replication)| replication.remote != *to) {
+        remote.policy.quota_bytes = former.quota_bytes;
+    }
+    if remote.policy != before {
+        draft.apply(vec![Command::Replicate(ReplicationCommand::SetRemote(to.clone(), remote))])?;
+        draft.log(record.id, Event::LimitsInherited(to.clone()));
+    }
+    Ok(())
 }
 
 /// No key has this fingerprint.
@@ -146,6 +141,7 @@ const OPEN_QUOTA_BYTES: u64 = 1;
 mod tests {
     use super::*;
     use gemel_cluster::state::remote::RemoteInvitation;
+    use gemel_cluster::state::replication::Replication;
     use gemel_cluster::state::user::KeyDigest;
     use gemel_message::ToMessage;
 

@@ -106,7 +106,7 @@ impl<S: Site> Replicator<S> {
     }
 
     /// Deletes all cuts of a volume. Returns whether that changed anything.
-    pub(super) async fn drop_cuts(&self, id: VolumeId) -> Result<bool, Failure> {
+    pub async fn drop_cuts(&self, id: VolumeId) -> Result<bool, Failure> {
         let volume = self.site.volume(id)?;
         let before = volume.snapshots().await?;
         for snapshot in before.iter().filter(|(_, snapshot)| is_own(CUT, snapshot)) {

@@ -2,7 +2,6 @@
 
 use futures::TryStreamExt;
 
-use super::admission::refused;
 use super::mutant::{self, Mutant};
 use super::points::{self, DISCARDED, SAVED};
 use super::receiver::replica_in;
@@ -11,36 +10,12 @@ use super::runs::{Changes, QUERY_BLOCKS, Run};
 use super::{BLOCK_BYTES, Event, Failure, Replicator, Site, SiteVolume};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::Command;
-use gemel_cluster::state::replication::{
-    ReceivedPoint, ReplicaState, Replication, ReplicationCommand, ReplicationRole,
-};
+use gemel_cluster::state::replication::{ReceivedPoint, ReplicaState, Replication, ReplicationRole};
 use gemel_cluster::state::third_site::ThirdSiteCommand;
-use gemel_cluster::state::volume::VolumeRecord;
-use gemel_message::message;
 use gemel_volume::Absence;
 use gemel_volume::snapshot::SnapshotKind;
 
 impl<S: Site> Replicator<S> {
-    /// Refuses if hosts or an import use a volume.
-    pub(super) async fn check_unused(&self, record: &VolumeRecord) -> Result<(), Failure> {
-        match self.site.in_use(&[record.id].into()).await?.is_empty() {
-            true => Ok(()),
-            false => Err(refused(message!("replica-in-use", volume = record.name))),
-        }
-    }
-
-    /// Makes a volume a replica, if its record still has the revision `expected`. Hosts lose access until
-    /// [`Self::save_contents`] has run.
-    pub(super) async fn become_replica(
-        &self,
-        record: &VolumeRecord,
-        expected: Option<u64>,
-        mut own: Replication,
-    ) -> Result<(), Failure> {
-        super::roles::make_replica(&mut own, self.now_ms());
-        self.site.apply(ReplicationCommand::Swap([(record.id, (expected, Some(own)))].into())).await
-    }
-
     /// Keeps what a new replica held before, and shows it to hosts. The caller has claimed the volume.
     pub(super) async fn save_contents(&self, id: VolumeId) -> Result<(), Failure> {
         let (record, own) = self.record(id)?;

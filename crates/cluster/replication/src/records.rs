@@ -89,7 +89,6 @@ impl<S: Site> Replicator<S> {
         self.swap(None, select, change).await
     }
 
-    /// `subject` is the volume whose step this is.
     async fn swap<T>(
         &self,
         subject: Option<VolumeId>,
@@ -98,41 +97,28 @@ impl<S: Site> Replicator<S> {
     ) -> Result<T, Failure> {
         let mut attempts = 0;
         loop {
-            let (swap, (result, others)) = self.site.state(|state| {
-                let records = select(state)?.into_iter().map(|id| Ok((id, record_in(state, id)?.1.clone())));
-                let mut group = records.collect::<Result<Group, Failure>>()?;
-                let mut revisions: Vec<_> = group.iter().map(|(id, known)| (*id, known.revision)).collect();
-                let result = change(state, &mut group)?;
-                if let Some(subject) = subject.filter(|_| revisions.len() > SMALL_GROUP_VOLUMES)
-                    && revisions
-                        .iter()
-                        .all(|(id, _)| *id == subject || group.get(id) == state.replication(*id))
-                {
-                    let first = revisions[0].0;
-                    revisions.retain(|(id, _)| [first, subject].contains(id));
-                }
-                let swap =
-                    revisions.into_iter().map(|(id, revision)| (id, (Some(revision), group.remove(&id))));
-                Ok::<_, Failure>((ReplicationCommand::Swap(swap.collect()), result))
-            })?;
+            let (result, commands) =
+                self.site.state(|state| swapped(state, subject, select(state)?, &mut change))?;
             attempts += 1;
-            let applied = match others.is_empty() {
-                true => Box::pin(self.site.apply(swap)).await,
-                false => {
-                    // A switch enters its phase first, or the new roles would cancel it.
-                    let (first, rest) =
-                        others.into_iter().partition(|command| matches!(command, Command::ThirdSite(_)));
-                    Box::pin(self.site.apply_batch([first, vec![Command::Replicate(swap)], rest].concat()))
-                        .await
-                }
-            };
-            match applied {
+            match Box::pin(self.commit(commands)).await {
                 Err(failure) if failure.kind == FailureKind::Stale && attempts < MAX_ATTEMPTS => {
-                    self.runtime.sleep(self.second / 100 * (self.runtime.random() % 8) as u32).await;
+                    self.back_off().await;
                 }
                 applied => return applied.map(|()| result),
             }
         }
+    }
+
+    pub(super) async fn commit(&self, commands: Vec<Command>) -> Result<(), Failure> {
+        match &commands[..] {
+            [] => Ok(()),
+            [Command::Replicate(only)] => self.site.apply(only.clone()).await,
+            _ => self.site.apply_batch(commands).await,
+        }
+    }
+
+    pub(super) async fn back_off(&self) {
+        self.runtime.sleep(self.second / 100 * (self.runtime.random() % 8) as u32).await;
     }
 
     pub(super) fn record(&self, volume: VolumeId) -> Result<(VolumeRecord, Replication), Failure> {
@@ -154,15 +140,46 @@ impl<S: Site> Replicator<S> {
     }
 }
 
+/// The commands for what `change` does to the records of `volumes`, with its own. `subject` is the volume whose step this is.
+pub(super) fn swapped<T>(
+    state: &ControlState,
+    subject: Option<VolumeId>,
+    volumes: Vec<VolumeId>,
+    change: impl FnOnce(&ControlState, &mut Group) -> Result<(T, Vec<Command>), Failure>,
+) -> Result<(T, Vec<Command>), Failure> {
+    let records = volumes.into_iter().map(|id| Ok((id, record_in(state, id)?.1.clone())));
+    let mut group = records.collect::<Result<Group, Failure>>()?;
+    let mut revisions: Vec<_> = group.iter().map(|(id, known)| (*id, known.revision)).collect();
+    let (result, others) = change(state, &mut group)?;
+    if let Some(subject) = subject.filter(|_| revisions.len() > SMALL_GROUP_VOLUMES)
+        && revisions.iter().all(|(id, _)| *id == subject || group.get(id) == state.replication(*id))
+    {
+        let first = revisions[0].0;
+        revisions.retain(|(id, _)| [first, subject].contains(id));
+    }
+    let swap = revisions.into_iter().map(|(id, revision)| (id, (Some(revision), group.remove(&id))));
+    // A switch enters its phase first, or the new roles would cancel it.
+    let (first, rest) = others.into_iter().partition(|command| matches!(command, Command::ThirdSite(_)));
+    Ok((result, [first, vec![Command::Replicate(ReplicationCommand::Swap(swap.collect()))], rest].concat()))
+}
+
+/// A volume that is not deleted, and its replication if it has one.
+pub(super) fn find_by_id(
+    state: &ControlState,
+    id: VolumeId,
+) -> Result<(&VolumeRecord, Option<&Replication>), Failure> {
+    let record = state.volume_by_id(id).filter(|record| !record.is_deleted());
+    Ok((record.ok_or(Rejection::NoSuchVolumeId(id))?, state.replication(id)))
+}
+
 /// The records of a replicated volume that is not deleted.
 pub(super) fn record_in(
     state: &ControlState,
     id: VolumeId,
 ) -> Result<(&VolumeRecord, &Replication), Failure> {
-    let record = state.volume_by_id(id).filter(|record| !record.is_deleted());
-    let record = record.ok_or(Rejection::NoSuchVolumeId(id))?;
+    let (record, known) = find_by_id(state, id)?;
     let missing = || FailureKind::NotFound.because(message!("replication-not-found", volume = record.name));
-    Ok((record, state.replication(id).ok_or_else(missing)?))
+    Ok((record, known.ok_or_else(missing)?))
 }
 
 pub(super) fn group_of(state: &ControlState, volume: VolumeId) -> Result<Group, Failure> {
@@ -208,4 +225,4 @@ pub(super) fn superseded() -> Failure {
 }
 
 /// Each failed attempt means that another volume of the group has made progress.
-const MAX_ATTEMPTS: u32 = 64;
+pub(super) const MAX_ATTEMPTS: u32 = 64;

@@ -180,7 +180,7 @@ impl<S: Site> Replicator<S> {
     }
 
     async fn attempt(self: Rc<Self>, id: VolumeId, work: Work, requests: u64) {
-        let problem = self.perform(id, work).await.err().filter(|failure| *failure != superseded());
+        let problem = self.work_on(id, work).await.err().filter(|failure| *failure != superseded());
         let problem = problem.map(|problem| self.explain(id, problem));
         {
             let mut workers = self.workers.borrow_mut();
@@ -213,7 +213,7 @@ impl<S: Site> Replicator<S> {
         })
     }
 
-    async fn perform(&self, id: VolumeId, work: Work) -> Result<(), Failure> {
+    async fn work_on(&self, id: VolumeId, work: Work) -> Result<(), Failure> {
         let (record, own) = self.record(id)?;
         match work {
             Work::Check => {

@@ -19,7 +19,9 @@ use super::verification::{Difference, if_readable};
 use super::{BLOCK_BYTES, Failure, FailureKind, Link, Replicator, Site, SiteVolume, Transfer};
 use gemel_base::runtime::Instant;
 use gemel_base::units::Version;
+use gemel_base::units::VolumeId;
 use gemel_cluster::name::RemoteName;
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::replication::{Cut, Replication};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
@@ -57,7 +59,7 @@ impl<S: Site> Replicator<S> {
         let (volumes, members) = (group.len(), group.values().filter_map(|member| member.id).collect());
         let Cut { unix_ms, size_bytes, .. } = cut;
         let point = Point { snapshot, cut: cut.id, volumes, members, unix_ms, size_bytes, bases };
-        let (link, answer) = self.offer(record, own, Intent::Transfer(point), None).await?;
+        let (link, answer) = self.offer(record, own, Intent::Transfer(point)).await?;
         let Control::Start { base, from, accepts_hash } = answer else { return Ok(true) };
         if !accepts_hash {
             return Err(too_old(&own.remote));
@@ -93,34 +95,33 @@ impl<S: Site> Replicator<S> {
         sent.map(|()| true)
     }
 
-    /// Makes an offer to the remote's nodes in turn, until one serves the volume. Returns `Start`, `Holds` or `Done`.
     pub(super) async fn offer(
         &self,
         record: &VolumeRecord,
         own: &Replication,
         intent: Intent,
-        question: Option<Question>,
     ) -> Result<(Link, Control), Failure> {
-        let (remote, is_transfer) = (&own.remote, matches!(intent, Intent::Transfer(_)));
-        let offer = Offer {
-            id: own.id.unwrap_or_else(|| self.site.state(|state| state.volume_uuid(record))),
-            name: own.remote_volume.clone(),
-            source_name: record.name.clone(),
-            sector: record.sector,
-            group: own.group,
-            every_seconds: own.every_seconds,
-            objective_seconds: own.objective_seconds,
-            intent,
-            question,
-        };
+        self.send_offer(record.id, &own.remote, self.site.state(|state| offer_of(state, record, own, intent)))
+            .await
+    }
+
+    /// Makes an offer to the remote's nodes in turn, until one serves the volume. Returns `Start`, `Holds` or `Done`.
+    pub(super) async fn send_offer(
+        &self,
+        volume: VolumeId,
+        remote: &RemoteName,
+        offer: Offer,
+    ) -> Result<(Link, Control), Failure> {
+        let (is_transfer, has_question) =
+            (matches!(offer.intent, Intent::Transfer(_)), offer.question.is_some());
         let is_answer = |answer: &Control| match answer {
             Control::Start { .. } => is_transfer,
-            Control::Holds(_) => question.is_some(),
+            Control::Holds(_) => has_question,
             other => *other == Control::Done,
         };
-        let mut route = self.workers.borrow().get(&record.id).map_or(0, |worker| worker.route);
+        let mut route = self.workers.borrow().get(&volume).map_or(0, |worker| worker.route);
         let answered = self.open(remote, &mut route, Control::Offer(offer), is_answer).await;
-        self.workers.borrow_mut().entry(record.id).or_default().route = route;
+        self.workers.borrow_mut().entry(volume).or_default().route = route;
         answered
     }
 
@@ -324,6 +325,26 @@ async fn read(
     };
     let runs: Vec<_> = stream::iter(pieces).map(read_one).buffered(depth).try_collect().await?;
     Ok((through, runs.into_iter().flatten().collect()))
+}
+
+pub(super) fn offer_of(
+    state: &ControlState,
+    record: &VolumeRecord,
+    own: &Replication,
+    intent: Intent,
+) -> Offer {
+    let cut = own.source().and_then(|source| source.last).map(|cut| cut.id);
+    Offer {
+        id: own.id.unwrap_or_else(|| state.volume_uuid(record)),
+        name: own.remote_volume.clone(),
+        source_name: record.name.clone(),
+        sector: record.sector,
+        group: own.group,
+        every_seconds: own.every_seconds,
+        objective_seconds: own.objective_seconds,
+        question: (intent == Intent::Check).then_some(Question { cut }),
+        intent,
+    }
 }
 
 /// The newest snapshots that are offered as a base.

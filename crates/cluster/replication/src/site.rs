@@ -77,8 +77,6 @@ pub trait Site: 'static {
     /// How short of space a volume is. While this is asked regularly, a write that lacks space waits for a few seconds.
     /// From the level `acted_on`, the answer rests on counts that are certain.
     async fn pressure(&self, id: VolumeId, acted_on: Option<Pressure>) -> Pressure;
-    /// Called before an administrator's act changes something at a remote. A dry run ends here.
-    async fn before_remote_change(&self) {}
     /// The number of ways to reach a remote. Each leads to one of its nodes.
     fn routes(&self, remote: &RemoteName) -> usize;
     /// Opens a link, whose other end is passed to [`crate::Replicator::serve`].

@@ -1,7 +1,7 @@
 //! Authorization and auditing for the management service. The command line, the console and the REST API all enter
 //! here.
 //!
-//! Each call declares its role, purpose, audit entry, REST routes and handler in one place: its [`Call`], in [`crate::management`].
+//! Each call declares its role, audit entry and REST routes in one place: its [`Call`], in [`crate::management`].
 //! The rest is derived from the list of calls in the protocol file.
 //!
 //! Guarantees:
@@ -42,7 +42,7 @@ use self::pending::{PendingVolumes, Reservation};
 use self::refusals::{Refusals, shortened, shortened_message};
 use self::routes::Route;
 use self::scope::{Allowed, Tenant};
-use super::management::{Direct, ManagementService, NewEntry};
+use super::management::{Direct, ManagementService, NewEntry, explain_connection_error};
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -50,12 +50,11 @@ use gemel_cluster::state::scope::Scope;
 use gemel_cluster::state::user::Role;
 use gemel_control::actor::{Actor, CallSource};
 use gemel_control::control::scopes::Need;
-use gemel_control::control::{Refusal, status};
+use gemel_control::control::{Allowance, Refusal, status};
 use gemel_message::{Message, message};
-use gemel_model::impact::Purpose;
 use gemel_node::event_log::EventReporter;
 use gemel_node::peer_clients::{clear_forwarded, forwarded};
-use gemel_plan::{Caller, Input};
+use gemel_plan::Caller;
 use gemel_rpc::error;
 use gemel_rpc::intent::{self, Intent};
 use gemel_rpc::management::management_client::ManagementClient;
@@ -73,11 +72,7 @@ pub(crate) trait Call: Rpc + Sized + Sync + 'static {
     /// `Some(carry_out)` if it changes something by a [`gemel_plan::Planner`]. It then needs no [`Self::run`].
     const PLAN: Option<Carrier<Self>> = None;
 
-    /// For a call that changes something without a plan: what it may take away without being confirmed. Its handler must reach
-    /// [`intent::before_change`] before it changes anything; the control state and the data plane do that by themselves.
-    const PURPOSE: Option<Purpose> = None;
-
-    const IS_CHANGE: bool = Self::PLAN.is_some() || Self::PURPOSE.is_some();
+    const IS_CHANGE: bool = Self::PLAN.is_some();
 
     /// Whether a token with a scope can make any such request. [`Self::filter`] still applies to the answer.
     const IS_OPEN_TO_SCOPES: bool = false;
@@ -90,11 +85,6 @@ pub(crate) trait Call: Rpc + Sized + Sync + 'static {
     /// The text in the audit log, written as the equivalent command line. Only a call that changes nothing has none.
     fn audit(&self) -> Option<String> {
         None
-    }
-
-    /// Whether its first change is its only one, so that a dry run can tell that it would change nothing.
-    fn is_one_step(&self) -> bool {
-        false
     }
 
     /// The job that it starts, so that the audit entry shows who asked for that. An empty subject stands for this node.
@@ -113,11 +103,6 @@ pub(crate) trait Call: Rpc + Sized + Sync + 'static {
     /// The labels that it gives to a volume. Their effect on policies needs its own permission.
     fn labelling(&self) -> Option<Labelling<'_>> {
         None
-    }
-
-    /// What the caller should know if it succeeds, given the state before it.
-    fn warnings(&self, _: &ControlState) -> Vec<Message> {
-        Vec::new()
     }
 
     /// Removes what a token with a scope must not see. By default, that is the names of other volumes in a volume.
@@ -146,23 +131,12 @@ pub(crate) trait Call: Rpc + Sized + Sync + 'static {
         Ok(())
     }
 
-    /// Gathers the part of its plan's input that does not depend on the control state. Other changes do not wait for this.
-    fn prepare(
-        &self,
+    /// The warnings that are known only once it has been carried out.
+    fn later_warnings(
         _: &ManagementService,
-        _: &Caller,
-        _: &mut Input,
-    ) -> impl Future<Output = Result<(), Refusal>> + Send {
-        async { Ok(()) }
-    }
-
-    /// Gathers the rest, each time that the plan is made.
-    fn gather(
-        &self,
-        _: &ManagementService,
-        _: &mut gemel_plan::Plan,
-    ) -> impl Future<Output = Result<(), Refusal>> + Send {
-        async { Ok(()) }
+        _: &Self::Response,
+    ) -> impl Future<Output = Vec<Message>> + Send {
+        std::future::ready(Vec::new())
     }
 
     /// Carries it out, on this node or by forwarding it.
@@ -377,7 +351,12 @@ impl Calls {
             }
             Some(need) => {
                 let peer = self.service.peer_usage(&tenant.scope);
-                control.scopes.provide(&tenant.scope, need, peer).boxed().await.map_err(status)?
+                control
+                    .scopes
+                    .provide(&tenant.scope, need, peer, intent::is_dry_run())
+                    .boxed()
+                    .await
+                    .map_err(status)?
             }
             None => None,
         };
@@ -394,24 +373,37 @@ impl Calls {
         Ok(answer)
     }
 
-    /// Runs a call if the caller may cause its effect on policies, and adds its warnings.
+    /// Runs a call if the caller may cause its effect on policies.
     async fn run_checked<C: Call>(
         &self,
         actor: &Actor,
         scope: Option<&Scope>,
         mut request: Request<C>,
     ) -> Answer<C::Response> {
-        let mut warnings = Vec::new();
-        if actor.way != CallSource::Member {
-            let state = self.service.control.core.state();
-            if let Some(labelling) = request.get_ref().labelling() {
-                let checked = Authority { role: actor.role, scope }.check(&state, labelling);
-                checked.map_err(|reason| error::status(Code::PermissionDenied, reason))?;
+        if let Some(labelling) = request.get_ref().labelling().filter(|_| actor.way != CallSource::Member) {
+            let checked =
+                Authority { role: actor.role, scope }.check(&self.service.control.core.state(), labelling);
+            checked.map_err(|reason| error::status(Code::PermissionDenied, reason))?;
+        }
+        if intent::is_dry_run() {
+            // Some dry runs are audited, because they connect to something.
+            let mut own = request.get_ref().clone();
+            if intent::dry_run_field(&mut own).map(|field| *field = true).is_some() {
+                self.audit_result(actor, own.audit(), None);
             }
-            warnings = request.get_ref().warnings(&state);
         }
         request.extensions_mut().insert(Direct);
-        self.run_gated(request, scope, warnings).await
+        let running = intent::with_claims(intent::claims_of(&request), C::run(&self.service, request));
+        running.map_err(explain_connection_error).boxed().await
+    }
+
+    fn allowance(&self, wanted: Intent) -> Allowance {
+        let service = self.service.clone();
+        let facts = move || {
+            let service = service.clone();
+            async move { service.facts().await }.boxed()
+        };
+        if wanted.accepts_loss { Allowance::Unlimited } else { Allowance::ByFacts(Arc::new(facts)) }
     }
 
     fn audit_result(&self, actor: &Actor, act: Option<String>, refusal: Option<&Status>) {
@@ -534,7 +526,7 @@ macro_rules! calls {
         }
 
         #[cfg(test)]
-        fn declared_purposes() -> Vec<(&'static str, bool)> {
+        fn declared_plans() -> Vec<(&'static str, bool)> {
             vec![$((stringify!($method), $Request::IS_CHANGE)),*]
         }
 
@@ -594,8 +586,8 @@ macro_rules! calls {
                     audited(format!("volume import{volume}{}", flag(wanted.accepts_loss, "accept-loss")))
                 };
                 self.admit(&actor, Role::Administrator, act("").as_deref(), "write_volume")?;
-                let gate = self.gate(Purpose::RESTORES, None, false);
-                let answered = wanted.carry_out(gate.around(self.service.write_volume(request))).await;
+                request.extensions_mut().insert(self.allowance(wanted));
+                let answered = wanted.carry_out(self.service.write_volume(request)).await;
                 let written = answered.as_ref().ok().and_then(|answer| answer.extensions().get::<WrittenVolume>());
                 let volume = written.map(|written| format!(" {}", written.0)).unwrap_or_default();
                 self.audit_result(&actor, act(&volume), answered.as_ref().err());
@@ -682,8 +674,8 @@ mod tests {
     }
 
     #[test]
-    fn every_changing_call_declares_its_purpose() {
-        declared_purposes()
+    fn every_changing_call_has_a_plan() {
+        declared_plans()
             .into_iter()
             .for_each(|(name, is_declared)| assert_eq!(is_declared, intent::changes(name), "{name}"));
     }

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 
 use futures::{Stream, TryStreamExt};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -13,7 +13,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::calls::audit::WrittenVolume;
 use super::management::{ManagementService, explain_connection_error};
 use gemel_cluster::name::VolumeName;
-use gemel_control::control::{Refusal, images, status};
+use gemel_control::control::{Allowance, Refusal, images, status};
 use gemel_message::message;
 use gemel_node::peer_clients::{forwarded, is_forwarded};
 use gemel_rpc::error;
@@ -54,6 +54,7 @@ impl ManagementService {
         request: Request<Streaming<WriteVolumeRequest>>,
     ) -> Result<Response<Answers<WriteVolumeResponse>>, Status> {
         let was_forwarded = is_forwarded(&request);
+        let allowance = request.extensions().get().cloned().unwrap_or(Allowance::Unlimited);
         let mut pieces = request.into_inner();
         let first = pieces.message().await?;
         let first =
@@ -82,24 +83,23 @@ impl ManagementService {
             gemel_rpc::intent::current().unwrap_or_default().attach(&mut request);
             return relay(other.write_volume(request).await).map(named);
         }
-        let answers = self.control.imports.write_volume(first, Box::pin(pieces)).await.map_err(status)?;
+        let answers =
+            self.control.imports.write_volume(first, allowance, Box::pin(pieces)).await.map_err(status)?;
         Ok(named(Response::new(Box::pin(ReceiverStream::new(answers)))))
     }
 
-    /// Those of these volumes that have sessions, on all reachable nodes. Unless it asks for exactly one, which every release
+    /// The sessions on all reachable nodes, for those of these volumes that have any. Unless it asks for exactly one, which every release
     /// answers, each node first applies the access rules that this one knows.
-    pub(super) async fn with_sessions(
+    pub(super) async fn count_sessions(
         &self,
         volumes: &BTreeSet<VolumeId>,
-    ) -> Result<BTreeSet<VolumeId>, Status> {
+    ) -> Result<BTreeMap<VolumeId, u64>, Status> {
         let state = self.control.core.state();
         if let Some(only) =
             volumes.first().filter(|_| volumes.len() == 1).and_then(|id| state.volume_by_id(*id))
         {
-            return Ok((self.sessions_of(only.name.as_str()).await? > 0)
-                .then_some(only.id)
-                .into_iter()
-                .collect());
+            let sessions = self.sessions_of(only.name.as_str()).await?;
+            return Ok(BTreeMap::from_iter((sessions > 0).then_some((only.id, sessions))));
         }
         let wanted = gemel_rpc::management::GetGroupSourcesRequest {
             volume_ids: volumes.iter().map(|id| id.0).collect(),
@@ -115,11 +115,11 @@ impl ManagementService {
                     .flat_map(|theirs| theirs.into_inner().sources),
             );
         }
-        Ok(found
-            .iter()
-            .filter(|source| source.sessions > 0)
-            .map(|source| VolumeId(source.volume_id))
-            .collect())
+        let mut counts = BTreeMap::new();
+        for source in found.iter().filter(|source| source.sessions > 0) {
+            *counts.entry(VolumeId(source.volume_id)).or_default() += source.sessions;
+        }
+        Ok(counts)
     }
 
     /// Refuses if hosts are logged in to the volume on any reachable node.

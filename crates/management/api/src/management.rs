@@ -3,12 +3,14 @@
 //! Any node accepts any call. A call that only the other node can handle, because it serves the volume or has the disk,
 //! is forwarded to it, at most one hop. If the volume has just moved, the call is retried on its new primary.
 
+mod answers;
 mod chap;
 mod cluster;
 mod configuration;
 mod credentials;
 mod disks;
 mod events;
+mod finishing;
 mod forwarding;
 mod groups;
 mod hosts;
@@ -34,14 +36,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use futures::future::BoxFuture;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 pub use self::forwarding::PEER_QUERY_TIMEOUT;
 pub(crate) use self::forwarding::explain_connection_error;
 use self::forwarding::{forward_or, merge};
-use self::planning::carry_out;
 pub(crate) use self::planning::{Direct, NewEntry};
+use self::planning::{Finish, carry_out};
 use super::calls::audit::{audited, flag, forced, option, seconds, size, source_argument, switch};
 use super::calls::effects::Labelling;
 use super::calls::routes::{BY_INITIATOR, BY_NAME, Route, Shape, delete, get, patch, post, put};
@@ -56,18 +59,17 @@ use gemel_control::actor::{Actor, CallSource};
 use gemel_control::alerts::Alerts;
 use gemel_control::cluster_stop;
 use gemel_control::control::scopes::Need;
-use gemel_control::control::{Control, Refusal, retained_name, status};
+use gemel_control::control::{Control, Refusal, status};
 use gemel_control::history::History;
 use gemel_control::opaque::Opaque;
 use gemel_jobs::JobKind;
 use gemel_message::{Message, ToMessage, message};
-use gemel_model::impact::{Effect, Purpose};
 use gemel_node::event_log::EventLog;
 use gemel_node::peer_clients::{PeerClients, forwarded, is_forwarded};
 use gemel_peer::joining::service::JoinService;
-use gemel_plan::{Caller, Input, Plan};
+use gemel_plan::volumes::deletion::retained_name;
+use gemel_plan::{Caller, Plan};
 use gemel_rpc::error;
-use gemel_rpc::intent::before_change;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_server::Management;
 
@@ -147,11 +149,6 @@ gemel_rpc::with_unary_calls!(service);
 
 fn answer<T>(result: Result<T, Refusal>) -> Answer<T> {
     result.map(Response::new).map_err(status)
-}
-
-/// The answer of a call whose response is empty.
-fn done<T: Default>(result: Result<(), Refusal>) -> Answer<T> {
-    answer(result.map(|()| T::default()))
 }
 
 fn invalid_name(cause: NameError) -> Status {

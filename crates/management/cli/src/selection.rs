@@ -41,9 +41,18 @@ pub async fn names(client: &mut Client, typed: &[String], deleted: bool) -> Resu
 /// Runs `act` for each name. It goes on after a refusal, and reports each on standard error.
 pub async fn each(
     names: Vec<String>,
+    act: impl AsyncFnMut(String) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    among(names.len(), names, act).await
+}
+
+/// The same for some of `count` volumes.
+async fn among(
+    count: usize,
+    names: Vec<String>,
     mut act: impl AsyncFnMut(String) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let (count, mut refused, mut is_planned) = (names.len(), 0, false);
+    let (mut refused, mut is_planned) = (0, false);
     for name in names {
         let Some(outcome) = intent::step(act(name.clone())).await else {
             is_planned = true;
@@ -62,7 +71,47 @@ pub async fn each(
     }
     if is_planned {
         // What follows would take the changes for granted.
-        intent::before_change().await;
+        intent::end_dry_run().await;
     }
     Ok(())
 }
+
+/// Changes volumes with one call for those of each node. A part that is refused is halved, down to volumes that `one` reports.
+pub async fn together(
+    client: &mut Client,
+    names: Vec<String>,
+    mut many: impl AsyncFnMut(&mut Client, &[String]) -> Result<(), CliError>,
+    mut one: impl AsyncFnMut(&mut Client, String) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let mut parts = std::collections::BTreeMap::<_, Vec<_>>::new();
+    if names.len() > MAX_SINGLE_CALLS {
+        let listed = client.list_volumes(ListVolumesRequest::default()).await?.into_inner().volumes;
+        let mut primaries = std::collections::BTreeMap::from_iter(
+            listed.into_iter().map(|volume| (volume.name, volume.primary)),
+        );
+        names.iter().for_each(|name| parts.entry(primaries.remove(name)).or_default().push(name.clone()));
+    }
+    let mut due =
+        Vec::from_iter(parts.iter().filter(|(primary, _)| primary.is_some()).map(|(_, part)| &part[..]));
+    let mut done = std::collections::BTreeSet::new();
+    while let Some(part) = due.pop() {
+        match intent::step(many(client, part)).await {
+            None | Some(Ok(())) => done.extend(part),
+            Some(Err(CliError::Refused(_))) if part.len() > MAX_SINGLE_CALLS => {
+                let (first, second) = part.split_at(part.len() / 2);
+                due.extend([second, first]);
+            }
+            Some(Err(CliError::Refused(_))) => {}
+            Some(Err(error)) => return Err(error),
+        }
+    }
+    let rest = Vec::from_iter(names.iter().filter(|name| !done.contains(name)).cloned());
+    among(names.len(), rest, async |name| one(client, name).await).await?;
+    if !done.is_empty() {
+        intent::end_dry_run().await;
+    }
+    Ok(())
+}
+
+/// So few volumes get a call and a plan each.
+const MAX_SINGLE_CALLS: usize = 8;

@@ -9,6 +9,7 @@ use super::commands::Output;
 use super::error::CliError;
 use super::plan::PlanOptions;
 use super::{host, image, prompt, selection, show};
+use gemel_rpc::management::ChangeVolumesRequest;
 use gemel_rpc::management::{
     AdoptVolumesRequest, CreateVolumeRequest, DeleteVolumeRequest, DeleteVolumeResponse, DetachCloneRequest,
     GetVolumeRequest, ListVolumesRequest, MoveVolumeRequest, PurgeVolumeRequest, RebalanceVolumesRequest,
@@ -80,10 +81,7 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
                 labels: remove_label.into_iter().chain(label).collect(),
                 ..SetVolumeRequest::default()
             };
-            let set = async |client: &mut Client, name| {
-                Ok(client.set_volume(SetVolumeRequest { name, ..request.clone() }).await?)
-            };
-            return for_each(client, output, (&names, false), set).await;
+            return set(client, output, &names, request).await;
         }
         VolumeVerb::Clone(arguments) if arguments.is_group() => {
             return super::restore::clone_group(client, output, arguments).await;
@@ -154,9 +152,12 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
         VolumeVerb::Delete { names, force, confirm, purge, deferred } => {
             let names = selection::names(client, &names, false).await?;
             confirm_deletion(&names, confirm, purge)?;
-            return selection::each(names, async |name| {
-                delete(client, output, DeleteVolumeRequest { name, force, purge, deferred }).await
-            })
+            return delete(
+                client,
+                output,
+                names,
+                DeleteVolumeRequest { name: String::new(), force, purge, deferred },
+            )
             .await;
         }
         VolumeVerb::Purge { names, confirm } => {
@@ -194,7 +195,7 @@ async fn set_mirror(
     .await
 }
 
-/// Runs a call for each selected volume, among the live or the deleted ones. Several get a line each, not a page.
+/// Runs a call for each selected volume, among the live or the deleted ones.
 pub async fn for_each(
     client: &mut Client,
     output: Output,
@@ -202,8 +203,7 @@ pub async fn for_each(
     act: impl AsyncFn(&mut Client, String) -> Result<Response<Volume>, CliError>,
 ) -> Result<(), CliError> {
     let names = selection::names(client, typed, deleted).await?;
-    let text =
-        if names.len() == 1 { show::volume } else { |volume: &Volume| format!("{}: done\n", volume.name) };
+    let text = text_for(&names);
     selection::each(names, async |name| output.one(act(client, name).await?.get_ref(), text)).await
 }
 
@@ -246,9 +246,64 @@ fn confirm_deletion(names: &[String], given: Option<String>, is_purged: bool) ->
     })
 }
 
-async fn delete(client: &mut Client, output: Output, request: DeleteVolumeRequest) -> Result<(), CliError> {
-    let name = request.name.clone();
-    let DeleteVolumeResponse { purge_ms, needed_by } = client.delete_volume(request).await?.into_inner();
+async fn set(
+    client: &mut Client,
+    output: Output,
+    typed: &[String],
+    request: SetVolumeRequest,
+) -> Result<(), CliError> {
+    let names = selection::names(client, typed, false).await?;
+    let (text, of) = (text_for(&names), |name| SetVolumeRequest { name, ..request.clone() });
+    let many = async |client: &mut Client, names: &[String]| {
+        let request =
+            ChangeVolumesRequest { settings: names.iter().cloned().map(of).collect(), ..Default::default() };
+        client
+            .change_volumes(request)
+            .await?
+            .get_ref()
+            .volumes
+            .iter()
+            .try_for_each(|volume| output.one(volume, text))
+    };
+    let one =
+        async |client: &mut Client, name| output.one(client.set_volume(of(name)).await?.get_ref(), text);
+    selection::together(client, names, many, one).await
+}
+
+/// Several volumes get a line each, not a page.
+fn text_for(names: &[String]) -> fn(&Volume) -> String {
+    if names.len() == 1 { show::volume } else { |volume| format!("{}: done\n", volume.name) }
+}
+
+async fn delete(
+    client: &mut Client,
+    output: Output,
+    names: Vec<String>,
+    request: DeleteVolumeRequest,
+) -> Result<(), CliError> {
+    let of = |name| DeleteVolumeRequest { name, ..request.clone() };
+    let many = async |client: &mut Client, names: &[String]| {
+        // Only a single call can defer a deletion for its clones alone.
+        let deletions =
+            names.iter().map(|name| DeleteVolumeRequest { deferred: false, ..of(name.clone()) }).collect();
+        let deleted = client
+            .change_volumes(ChangeVolumesRequest { deletions, ..Default::default() })
+            .await?
+            .into_inner()
+            .deleted;
+        names.iter().zip(deleted).try_for_each(|(name, response)| report_deletion(output, name, response))
+    };
+    let one = async |client: &mut Client, name: String| {
+        report_deletion(output, &name, client.delete_volume(of(name.clone())).await?.into_inner())
+    };
+    selection::together(client, names, many, one).await
+}
+
+fn report_deletion(
+    output: Output,
+    name: &str,
+    DeleteVolumeResponse { purge_ms, needed_by }: DeleteVolumeResponse,
+) -> Result<(), CliError> {
     output.one(
         &json!({ "result": "deleted", "name": name, "purge_ms": purge_ms, "needed_by": needed_by }),
         |_| match purge_ms {

@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::control::attention::Kind;
-use super::control::{Control, Refusal, now_ms};
+use super::control::{Control, now_ms};
 use gemel_alerts::deliver::{self, DeliveryError};
 use gemel_alerts::message::{Message, Sender};
 use gemel_alerts::watch::{AlertTracker, RecentEvents, Responsibility, SentAlert};
@@ -235,19 +235,10 @@ impl Alerts {
             .await;
     }
 
-    /// Sends a test message to the named recipient, or to all if `name` is empty.
-    pub async fn test(&self, name: &str) -> Result<Vec<AlertTest>, Refusal> {
-        let only: Option<AlertName> = if name.is_empty() { None } else { Some(name.parse()?) };
+    /// Sends a test message to the named recipient, or to all if `only` is empty.
+    pub async fn test(&self, only: &str) -> Vec<AlertTest> {
         let mut targets = self.control.recipients.alert_targets();
-        targets.retain(|(name, _)| only.as_ref().is_none_or(|only| only == name));
-        if targets.is_empty() {
-            let reason = match only {
-                Some(name) => message!("alert-recipient-not-found", name),
-                None => message!("alert-test-no-recipients"),
-            };
-            return Err(Refusal::NotFound(reason));
-        }
-        gemel_rpc::intent::before_change().await;
+        targets.retain(|(name, _)| only.is_empty() || name.as_str() == only);
         let mut tests = Vec::new();
         for (name, target) in targets {
             let tried = deliver::deliver(&target.channel, &self.sender().test()).await;
@@ -258,7 +249,7 @@ impl Alerts {
             let (error, error_text) = gemel_rpc::text::encode(&error);
             tests.push(AlertTest { name: name.to_string(), error, error_text });
         }
-        Ok(tests)
+        tests
     }
 
     /// The delivery status of a recipient.

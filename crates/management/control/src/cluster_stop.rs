@@ -14,9 +14,8 @@ use tonic::{Code, Status};
 use super::control::{self, Control};
 use gemel_cluster::name::NodeName;
 use gemel_message::message;
-use gemel_model::failure::Failure;
-use gemel_model::impact::Change;
 use gemel_node::peer_clients::{PeerClients, forwarded};
+use gemel_plan::nodes::StopProgress;
 use gemel_rpc::error;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{AloneVolume, ShutdownClusterResponse, ShutdownNodeRequest, StopVolumesRequest};
@@ -54,7 +53,7 @@ async fn with_timeout<T>(
     tokio::time::timeout(limit, call).await.map_err(silent)?.map(drop)
 }
 
-/// Shuts down both nodes, for a power failure (`power`) or on request. If this is refused or fails, all volumes are
+/// Shuts down both nodes, for a power failure (`power`) or on request. If this fails, all volumes are
 /// back in service within seconds.
 pub async fn run(
     control: &Control,
@@ -62,10 +61,6 @@ pub async fn run(
     force: bool,
     power: bool,
 ) -> Result<ShutdownClusterResponse, Status> {
-    control.operation.check_cluster_stop(force).map_err(control::status)?;
-    let nodes =
-        control.core.look(|state| state.nodes().map(|(node, _)| Failure::Node(node.clone())).collect());
-    control.core.approve(Change::Fail(nodes)).await.map_err(control::status)?;
     let mut other = match (control.members.reachable_others().into_iter().next(), others) {
         (Some(name), Some(others)) => Some(Other { client: others.client(&name).await?, name }),
         _ => None,
@@ -78,9 +73,9 @@ pub async fn run(
         undo(control, other.as_mut()).await;
         return Err(status);
     }
-    let progress = control.operation.stop_progress();
+    let progress = StopProgress::of(&control.core.state());
     let alone = |(volume, node): (String, NodeName)| AloneVolume { volume, node: node.to_string() };
-    stop_own(control, power)?;
+    stop_own(control, power);
     let nodes = other.iter().map(|other| &other.name).chain([control.core.node()]);
     Ok(ShutdownClusterResponse {
         on_both: progress.on_both,
@@ -99,7 +94,7 @@ async fn stop_volumes(control: &Control, mut other: Option<&mut Other>, force: b
             let stopped = other.stop_volumes(STOP_LEASE).await;
             stopped.map_err(|status| node_lost(&other.name, &status))?;
         }
-        let progress = control.operation.stop_progress();
+        let progress = StopProgress::of(&control.core.state());
         if !force && !progress.alone.is_empty() {
             let reason = message!("cluster-stop-redundancy-lost", reason = progress.alone_in_words());
             return Err(error::status(Code::FailedPrecondition, reason));
@@ -108,7 +103,10 @@ async fn stop_volumes(control: &Control, mut other: Option<&mut Other>, force: b
             return Ok(());
         }
         if since.elapsed() > STOP_TIMEOUT {
-            let reason = message!("cluster-stop-volumes-timed-out", volumes = progress.open_in_words());
+            let reason = message!(
+                "cluster-stop-volumes-timed-out",
+                volumes = gemel_node::volume_names::list(&progress.open)
+            );
             return Err(error::status(Code::FailedPrecondition, reason));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -131,12 +129,12 @@ async fn stop_other(control: &Control, other: Option<&mut Other>, power: bool) -
         Ok::<(), Status>(())
     };
     // It is too late to cancel: this node would stay up alone, with its volumes stopped.
-    unless_dropped(exit, || drop(stop_own(control, power))).await
+    unless_dropped(exit, || stop_own(control, power)).await
 }
 
-fn stop_own(control: &Control, power: bool) -> Result<(), Status> {
+fn stop_own(control: &Control, power: bool) {
     let own = ShutdownNodeRequest { node: String::new(), force: true, cluster: true, power };
-    control.operation.shutdown(&own).map_err(control::status)
+    control.operation.shutdown(&own);
 }
 
 /// Awaits `work`, and calls `instead` if it is dropped after it has begun.

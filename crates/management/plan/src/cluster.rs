@@ -93,7 +93,8 @@ impl Planner for messages::SetMaintenanceRequest {
             if is_last && mirrored(&state).any(|record| record.primary == node) {
                 return Err(Refusal::Impossible(message!("maintenance-of-both-nodes", node)));
             }
-            if let Some(warning) = plan.input.stop_warnings.get(&node).filter(|warning| !warning.is_empty()) {
+            let warning = plan.stop_warning(node.clone())?;
+            if !warning.is_empty() {
                 plan.note(message!("maintenance-plan-if-stopped", node, warning));
             }
         }
@@ -136,7 +137,7 @@ impl Planner for messages::RemoveMemberRequest {
         let (status, peer) = other_member(plan, &name)?;
         // This node may have lost only its own link to it.
         let is_reached_by_others = peer.kind == SeatKind::Node && status.view.is_told_of_other_node
-            || plan.input.other_members.iter().any(|member| member.name == self.name && member.reachable);
+            || plan.other_members()?.iter().any(|member| member.name == self.name && member.reachable);
         if peer.is_reachable || is_reached_by_others {
             return Err(Refusal::Impossible(message!("remove-member-still-reachable", name)));
         }
@@ -166,11 +167,8 @@ pub fn has_vote(status: &QuorumStatus, member: MemberId) -> bool {
 }
 
 fn other_member(plan: &Plan, name: &NodeName) -> Result<(Arc<QuorumStatus>, PeerStatus), Refusal> {
-    let status = plan
-        .input
-        .quorum
-        .clone()
-        .ok_or_else(|| Refusal::Impossible(message!("single-node-has-no-members")))?;
+    let status =
+        plan.quorum.clone().ok_or_else(|| Refusal::Impossible(message!("single-node-has-no-members")))?;
     let peer = status.peers.iter().find(|peer| peer.name == *name).cloned();
     Ok((status, peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name)))?))
 }

@@ -1,8 +1,8 @@
 //! The disks, spares and scrub of this node's pool. These plans need no quorum: they end in a [`PoolAction`].
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use crate::plan::gathered;
 use crate::volumes::mirrored;
 use crate::{Plan, Planner, Refusal};
 use gemel_base::units::BLOCK_SIZE;
@@ -14,7 +14,7 @@ use gemel_model::conditions::replaced_by;
 use gemel_model::failure::Failure;
 use gemel_model::impact::{Change, Purpose};
 use gemel_model::space::copying_floor;
-use gemel_node::engine::{DiskChange, DiskReport, DiskState, PoolReport};
+use gemel_node::engine::{DiskChange, DiskReport, DiskState, ExpandRequest, PoolReport};
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show;
 use gemel_store_api::pool::RebuildPriority;
@@ -26,6 +26,7 @@ pub enum PoolAction {
     Compress,
     /// Takes the disks in these slots out.
     Shrink(Vec<u8>),
+    CancelShrink,
 }
 
 /// The disk that a call answers with.
@@ -44,7 +45,7 @@ impl Planner for messages::FailDiskRequest {
     type Outcome = ChangedDisk;
 
     fn plan(&self, plan: &mut Plan) -> Result<ChangedDisk, Refusal> {
-        let pool = plan.input.report.pool.clone();
+        let pool = plan.report()?.pool.clone();
         let (found, disk) = (find(&pool, &self.disk)?, &self.disk);
         if replaced_by(&pool, found).is_some() {
             return cancel_replacement(plan, disk);
@@ -62,7 +63,7 @@ impl Planner for messages::FailDiskRequest {
             }
             _ => {}
         }
-        if let Some(other) = failing_beside(plan, found).filter(|_| !self.force) {
+        if let Some(other) = failing_beside(&pool, &plan.failing_disks()?, found).filter(|_| !self.force) {
             let (other, path) = (other.slot.unwrap_or_default(), &other.path);
             return Err(Refusal::Impossible(message!("disk-fail-beside-failing-disk", disk, other, path)));
         }
@@ -86,7 +87,9 @@ impl Planner for messages::ReplaceDiskRequest {
             return cancel_replacement(plan, &self.disk);
         }
         let path = absolute(&self.path)?;
-        let old = has_predecessor.then(|| find(&plan.input.report.pool, &self.disk)).transpose()?;
+        plan.check_not_source(vec![path.clone()])?;
+        let report = plan.report()?;
+        let old = has_predecessor.then(|| find(&report.pool, &self.disk)).transpose()?;
         let change = DiskChange::Replace {
             disk: old.map(|old| old.id.clone()),
             path: path.clone(),
@@ -101,6 +104,9 @@ impl Planner for messages::ChangeSpareRequest {
     type Outcome = ChangedPool;
 
     fn plan(&self, plan: &mut Plan) -> Result<ChangedPool, Refusal> {
+        if self.keep {
+            plan.check_not_source(vec![absolute(&self.path)?])?;
+        }
         let change = if self.keep { DiskChange::AddSpare } else { DiskChange::RemoveSpare };
         plan.change_pool(PoolAction::Disks(change(absolute(&self.path)?)), None);
         Ok(ChangedPool)
@@ -148,12 +154,55 @@ impl Planner for messages::CompressPoolRequest {
     }
 }
 
+impl Planner for messages::ExpandPoolRequest {
+    type Outcome = messages::PoolExpansion;
+
+    fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal> {
+        let paths = self.paths.iter().map(|path| absolute(path)).collect::<Result<Vec<_>, _>>()?;
+        let peer = plan.other_pool()?;
+        plan.check_not_source(paths.clone())?;
+        let wanted = ExpandRequest { paths, is_fast: self.fast, force: self.force, is_dry_run: true };
+        let expected = plan.expansion(wanted.clone(), self.parity)?;
+        let expansion =
+            plan.expand(ExpandRequest { is_dry_run: false, ..wanted }, self.parity)?.unwrap_or(expected);
+        plan.act(None);
+        if self.dry_run && self.paths.is_empty() {
+            let report = plan.report()?;
+            plan.warn(
+                outgrown_spares(&report.pool.disks)
+                    .map(|path| message!("pool-expansion-outgrows-spare", path)),
+            );
+        }
+        let limiting = peer.filter(|pool| pool.limits(expansion.capacity_bytes.1)).unwrap_or_default();
+        Ok(messages::PoolExpansion {
+            node: plan.node.name.to_string(),
+            dry_run: self.dry_run,
+            disks_before: expansion.disks.0,
+            disks_after: expansion.disks.1,
+            fast_disks_before: expansion.fast_disks.0,
+            fast_disks_after: expansion.fast_disks.1,
+            capacity_before_bytes: expansion.capacity_bytes.0,
+            capacity_after_bytes: expansion.capacity_bytes.1,
+            fast_before_bytes: expansion.fast_bytes.0,
+            fast_after_bytes: expansion.fast_bytes.1,
+            restripe_bytes: expansion.restripe_bytes,
+            unused_bytes: expansion.unused_bytes,
+            moves_map: false,
+            raises_format: false,
+            parity_before: expansion.parity.0,
+            parity_after: expansion.parity.1,
+            limiting_node: limiting.node,
+            limiting_capacity_bytes: limiting.capacity_bytes,
+        })
+    }
+}
+
 impl Planner for messages::ShrinkPoolRequest {
     type Outcome = messages::Plan;
 
     fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal> {
         let (slots, state, node) = (leaving_slots(plan, &self.disks)?, plan.state(), plan.node.name.clone());
-        let (pool, after) = (plan.input.report.pool.clone(), gathered(plan.input.shrunk_capacity_bytes)?);
+        let (pool, after) = (plan.report()?.pool.clone(), plan.capacity_without(slots.clone())?);
         let disks = self.disks.iter().map(|disk| find(&pool, disk)).collect::<Result<Vec<_>, _>>()?;
         let paths = Vec::from_iter(disks.iter().map(|disk| disk.path.as_str())).join(", ");
         let (before, used) = (show(pool.capacity_bytes), show(pool.used_bytes));
@@ -179,21 +228,15 @@ impl Planner for messages::ShrinkPoolRequest {
 }
 
 /// The slots of the disks that a shrink names.
-///
-/// # Errors
-/// If a disk is unknown, or the pool does not yet hold all that it must.
-pub fn leaving_slots(plan: &Plan, disks: &[String]) -> Result<Vec<u8>, Refusal> {
-    let node = &plan.node.name;
+fn leaving_slots(plan: &mut Plan, disks: &[String]) -> Result<Vec<u8>, Refusal> {
+    let (report, node) = (plan.report()?, &plan.node.name);
     if disks.is_empty() {
         return Err(Refusal::Invalid(message!("shrink-no-disks")));
     }
     if let Some(record) = mirrored(&plan.state()).find(|record| !record.in_sync.contains(node)) {
         return Err(Refusal::Impossible(message!("shrink-waits-for-resync", volume = record.name, node)));
     }
-    disks
-        .iter()
-        .filter_map(|disk| find(&plan.input.report.pool, disk).map(|found| found.slot).transpose())
-        .collect()
+    disks.iter().filter_map(|disk| find(&report.pool, disk).map(|found| found.slot).transpose()).collect()
 }
 
 /// The member with this ID, path or slot.
@@ -220,7 +263,7 @@ pub fn absolute(path: &str) -> Result<PathBuf, Refusal> {
 
 /// Ends the replacement in the slot of `disk`, which may be the old or the new one.
 fn cancel_replacement(plan: &mut Plan, disk: &str) -> Result<ChangedDisk, Refusal> {
-    let pool = plan.input.report.pool.clone();
+    let pool = plan.report()?.pool.clone();
     let slot = find(&pool, disk)?.slot;
     let mut in_slot = pool.disks.iter().filter(|new| new.slot == slot);
     let (old, new) = in_slot
@@ -234,13 +277,16 @@ fn cancel_replacement(plan: &mut Plan, disk: &str) -> Result<ChangedDisk, Refusa
 }
 
 /// Another failing disk of the same tier, if no parity would be left for its bad blocks without `disk`.
-fn failing_beside<'a>(plan: &'a Plan, disk: &DiskReport) -> Option<&'a DiskReport> {
+fn failing_beside<'a>(
+    pool: &'a PoolReport,
+    failing_paths: &BTreeSet<String>,
+    disk: &DiskReport,
+) -> Option<&'a DiskReport> {
     let is_failing = |other: &&DiskReport| {
         (other.state, other.is_fast) == (DiskState::Ok, disk.is_fast)
             && other.id != disk.id
-            && plan.input.failing_paths.contains(&other.path)
+            && failing_paths.contains(&other.path)
     };
-    let pool = &plan.input.report.pool;
     let failing = Vec::from_iter(pool.disks.iter().filter(is_failing));
     failing
         .first()
@@ -256,4 +302,20 @@ fn uncopied_bytes(state: &ControlState, node: &NodeName) -> u64 {
         Some(migration.blocks().saturating_sub(migration.position(record, node).block))
     });
     blocks.sum::<u64>() * BLOCK_SIZE as u64
+}
+
+/// The paths of the spares that are smaller than every member of their tier.
+fn outgrown_spares(disks: &[DiskReport]) -> impl Iterator<Item = &str> {
+    let is_outgrown = move |spare: &&DiskReport| {
+        let members = disks.iter().filter(|disk| disk.slot.is_some() && disk.is_fast == spare.is_fast);
+        spare.state == DiskState::Spare && members.map(|disk| disk.size_bytes).min() > Some(spare.size_bytes)
+    };
+    disks.iter().filter(is_outgrown).map(|spare| spare.path.as_str())
+}
+
+/// The disk that is being filled to replace a working one.
+pub fn successor(pool: &PoolReport) -> Option<&DiskReport> {
+    let has_working =
+        |new: &&DiskReport| pool.disks.iter().any(|old| old.slot == new.slot && old.state == DiskState::Ok);
+    pool.disks.iter().filter(|disk| disk.state == DiskState::Rebuilding).find(has_working)
 }

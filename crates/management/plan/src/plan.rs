@@ -1,25 +1,27 @@
 //! A plan while it is being made: the facts, the commands so far with the state that they lead to, and what to tell the caller.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::Refusal;
 use crate::disks::PoolAction;
-use gemel_authentication::key::Key;
+use crate::questions::{Answers, Open, Question};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
+use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::scope::Scope;
-use gemel_cluster::state::user::{PasswordHash, Role};
+use gemel_cluster::state::user::Role;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection};
 use gemel_message::{Message, message};
+use gemel_model::conditions::members::is_in_service;
+use gemel_model::conditions::volumes::state_of;
 use gemel_model::facts::Facts;
 use gemel_model::impact::{Change, Consequence, Purpose, Verdict};
-use gemel_node::config::Config;
-use gemel_node::engine::{EngineReport, VolumeSnapshot};
-use gemel_node::internal_requests::PoolOutlook;
+use gemel_node::engine::EngineReport;
 use gemel_peer::quorum::QuorumStatus;
-use gemel_rpc::management::{self as messages, Impact, Member, Pool};
+use gemel_rpc::management::VolumeState;
+use gemel_rpc::management::{self as messages, Impact};
 
 /// A request that changes something.
 pub trait Planner {
@@ -28,6 +30,12 @@ pub trait Planner {
 
     /// Whether it is answered only once it is in force for the hosts of both nodes.
     const CHANGES_ACCESS: bool = false;
+
+    /// Whether it waits for this node's other changes. One that must work while they are stuck does not.
+    const IS_ORDERED: bool = true;
+
+    /// Whether it reads or compares secrets.
+    const READS_SECRETS: bool = false;
 
     /// Its response, or what remains to be done or read after the commit.
     type Outcome;
@@ -45,11 +53,21 @@ pub struct Plan {
     pub facts: Facts,
     pub node: LocalNode,
     pub caller: Caller,
-    pub input: Input,
+    /// What it may take away without being confirmed.
+    pub purpose: Purpose,
+    /// The members as this node of a pair sees them.
+    pub quorum: Option<Arc<QuorumStatus>>,
+    pub answers: Answers,
+    pub(crate) open: Open,
+    /// Whether it goes ahead without waiting for the nodes' reports.
+    pub is_urgent: bool,
+    /// Why a part of the request is refused. The rest is carried out, and then the call fails.
+    pub shortfall: Option<Refusal>,
     /// The state after `commands`.
     state: Arc<ControlState>,
     commands: Vec<Command>,
     is_changed: bool,
+    is_to_confirm: bool,
     /// What its action does, if it has one.
     action: Option<Change>,
     pool_action: Option<PoolAction>,
@@ -58,6 +76,8 @@ pub struct Plan {
     notes: Vec<Message>,
     warnings: Vec<Message>,
     consequences: Vec<Consequence>,
+    /// Losses that stop it, whatever its purpose.
+    objections: Vec<Consequence>,
     /// The refusal for one of the consequences, in place of the usual one.
     objection: Option<Message>,
 }
@@ -78,36 +98,8 @@ pub struct Caller {
     /// Whether its interface is of no use without an administrator among the users. The command line needs none.
     pub needs_user: bool,
     pub accepts_loss: bool,
-}
-
-/// What is gathered only for the requests that need it.
-#[derive(Clone, Default)]
-pub struct Input {
-    /// A new random key.
-    pub key: Option<Key>,
-    /// The hash of the request's password.
-    pub password: Option<PasswordHash>,
-    /// This machine's time zone.
-    pub time_zone: Option<String>,
-    /// The number of each connected initiator's sessions, on the nodes where it has any.
-    pub sessions: BTreeMap<String, BTreeMap<NodeName, u32>>,
-    /// The snapshot that the request names.
-    pub snapshot: Option<VolumeSnapshot>,
-    /// This node's data plane.
-    pub report: Box<EngineReport>,
-    pub outlook: Arc<PoolOutlook>,
-    /// The other node's pool, if that node responds.
-    pub other_pool: Option<Pool>,
-    /// The members as this node of a pair sees them, and as the other one does.
-    pub quorum: Option<Arc<QuorumStatus>>,
-    pub other_members: Vec<Member>,
-    /// What would stop with each node.
-    pub stop_warnings: BTreeMap<NodeName, Message>,
-    /// The disks that predict their own failure.
-    pub failing_paths: BTreeSet<String>,
-    /// The pool's capacity without the disks that the request names.
-    pub shrunk_capacity_bytes: Option<u64>,
-    pub config: Option<Config>,
+    /// Whether the other node has forwarded the call. Only that one knows the role.
+    pub is_forwarded: bool,
 }
 
 /// An entry for the event log, which is written after the commit.
@@ -120,8 +112,13 @@ pub struct Event {
 
 impl Caller {
     /// A node that acts by itself.
-    pub const NODE: Self =
-        Self { role: Role::Administrator, scope: None, needs_user: false, accepts_loss: true };
+    pub const NODE: Self = Self {
+        role: Role::Administrator,
+        scope: None,
+        needs_user: false,
+        accepts_loss: true,
+        is_forwarded: false,
+    };
 }
 
 impl Plan {
@@ -131,9 +128,15 @@ impl Plan {
             facts,
             node,
             caller,
-            input: Input::default(),
+            purpose: Purpose::HARMLESS,
+            quorum: None,
+            answers: Answers::default(),
+            open: Open::default(),
+            is_urgent: false,
+            shortfall: None,
             commands: Vec::new(),
             is_changed: false,
+            is_to_confirm: false,
             action: None,
             pool_action: None,
             awaited: BTreeSet::new(),
@@ -141,6 +144,7 @@ impl Plan {
             notes: Vec::new(),
             warnings: Vec::new(),
             consequences: Vec::new(),
+            objections: Vec::new(),
             objection: None,
         }
     }
@@ -167,6 +171,26 @@ impl Plan {
         Ok(is_changed)
     }
 
+    /// Adds commands that are valid only together.
+    pub(crate) fn apply_together(&mut self, commands: Vec<Command>) -> Result<(), Rejection> {
+        self.is_changed |=
+            apply(Arc::make_mut(&mut self.state), Command::Batch(commands.clone()))?.is_change();
+        self.commands.extend(commands);
+        Ok(())
+    }
+
+    /// Has the commit confirm that the configuration is the newest, although nothing changes.
+    pub(crate) fn confirm_state(&mut self) {
+        self.is_to_confirm = true;
+    }
+
+    /// Leaves the commands so far to its action, which plans them again.
+    pub(crate) fn postpone(&mut self) {
+        self.action = Some(self.change());
+        (self.commands, self.is_changed, self.events, self.awaited) = Default::default();
+        self.state = self.facts.state.clone();
+    }
+
     /// The state that a further command would lead to.
     pub(crate) fn state_after(&self, command: &Command) -> Result<ControlState, Refusal> {
         let mut next = ControlState::clone(&self.state);
@@ -190,6 +214,10 @@ impl Plan {
         self.awaited.insert(volume);
     }
 
+    pub(crate) fn add_event(&mut self, event: Event) {
+        self.events.push(event);
+    }
+
     pub(crate) fn log(&mut self, kind: &'static str, message: Message) -> &mut Event {
         self.events.push_mut(Event { kind, message, evidence: Vec::new(), is_warning: false })
     }
@@ -210,6 +238,28 @@ impl Plan {
         self.objection = Some(refusal);
     }
 
+    /// Adds the loss of data that the facts do not list.
+    pub(crate) fn discard(&mut self, volume: VolumeId, what: Message) {
+        self.consequences.push(self.discarding(volume, what));
+    }
+
+    /// The same for a loss that the caller has to accept.
+    pub(crate) fn sacrifice(&mut self, volume: VolumeId, what: Message) {
+        self.objections.push(self.discarding(volume, what));
+    }
+
+    fn discarding(&self, volume: VolumeId, what: Message) -> Consequence {
+        Consequence::discarding(self.facts.state.shared_volume(volume).into_iter().cloned().collect(), what)
+    }
+
+    /// Ends a host's formatting of a volume, because it has finished or something else is about to write.
+    pub(crate) fn end_formatting(&mut self, volume: &VolumeName) -> Result<(), Refusal> {
+        if self.state.is_formatting(volume) {
+            self.apply(Command::Hosts(HostCommand::SetFormatting { volume: volume.clone(), owner: None }))?;
+        }
+        Ok(())
+    }
+
     /// The volume with this name, unless it is deleted.
     ///
     /// # Errors
@@ -222,20 +272,47 @@ impl Plan {
 
     /// The same, if this node is its primary.
     pub(crate) fn served_volume(&self, name: &str) -> Result<Arc<VolumeRecord>, Refusal> {
-        let record = self.volume(name)?;
+        self.served(self.volume(name)?)
+    }
+
+    pub(crate) fn served(&self, record: Arc<VolumeRecord>) -> Result<Arc<VolumeRecord>, Refusal> {
         if record.primary != self.node.name {
-            let message = message!("volume-served-by-other-node", volume = name, node = record.primary);
+            let message =
+                message!("volume-served-by-other-node", volume = record.name, node = record.primary);
             return Err(Refusal::Elsewhere(message));
         }
         Ok(record)
     }
 
-    pub(crate) fn is_reachable(&self, node: &NodeName) -> bool {
-        *node == self.node.name || self.facts.is_linked
+    /// The same as [`Self::volume`], also for a deleted volume that is retained for its snapshots.
+    pub(crate) fn snapshot_source(&self, name: &VolumeName) -> Result<Arc<VolumeRecord>, Refusal> {
+        let found = self.state.snapshot_source(name).and_then(|record| self.state.shared_volume(record.id));
+        Ok(found.cloned().ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?)
     }
 
-    pub(crate) fn key(&self) -> Result<Key, Refusal> {
-        gathered(self.input.key.clone())
+    /// The named node, or else this one.
+    pub(crate) fn node_or_own(&self, name: &str) -> Result<NodeName, Refusal> {
+        let node = if name.is_empty() { self.node.name.clone() } else { name.parse()? };
+        match self.state.nodes().any(|(known, _)| *known == node) {
+            true => Ok(node),
+            false => Err(Rejection::NoSuchNode(node).into()),
+        }
+    }
+
+    /// Whether another member is in service, as this node or the witness sees it.
+    pub(crate) fn is_up(&self, member: &NodeName) -> bool {
+        let is_node = self.state.nodes().any(|(node, _)| node == member);
+        self.quorum.as_ref().is_some_and(|status| {
+            is_in_service(status, member) || is_node && status.view.is_told_of_other_node
+        })
+    }
+
+    pub(crate) fn is_offline(&self, record: &VolumeRecord, report: &EngineReport) -> bool {
+        state_of(record, &self.node.name, report, &|| self.is_up(&record.primary)) == VolumeState::Offline
+    }
+
+    pub(crate) fn is_reachable(&self, node: &NodeName) -> bool {
+        *node == self.node.name || self.facts.is_linked
     }
 
     /// The commands to commit. There are none if they would change nothing.
@@ -245,7 +322,21 @@ impl Plan {
 
     /// Whether only a quorum can carry it out, or confirm that it changes nothing.
     pub fn needs_quorum(&self) -> bool {
-        !self.commands.is_empty() || matches!(self.action, Some(Change::Move(..)))
+        let is_postponed = matches!(&self.action, Some(Change::Commands(commands)) if !commands.is_empty());
+        !self.commands.is_empty()
+            || self.is_to_confirm
+            || is_postponed
+            || matches!(self.action, Some(Change::Move(..)))
+    }
+
+    /// The reads that it has asked for in vain.
+    pub fn take_reads(&mut self) -> Vec<Question> {
+        std::mem::take(&mut self.open.reads)
+    }
+
+    /// The steps that are due before its commit.
+    pub fn take_steps(&mut self) -> Vec<Question> {
+        std::mem::take(&mut self.open.steps)
     }
 
     pub fn pool_action(&self) -> Option<&PoolAction> {
@@ -271,12 +362,24 @@ impl Plan {
         }
     }
 
+    /// The commands, and what its action does beside them.
+    fn changes(&self) -> impl Iterator<Item = Change> + use<> {
+        std::iter::once(self.change()).chain(self.action.clone().filter(|_| self.is_changed))
+    }
+
+    /// Whether its consequences may depend on more than the control state.
+    pub fn needs_reports(&self) -> bool {
+        self.changes().any(|change| change.needs_reports(&self.facts.state))
+    }
+
     /// Adds the consequences that the model finds.
     ///
     /// # Errors
     /// If the state rejects the commands as a whole.
     pub fn assess(&mut self) -> Result<(), Refusal> {
-        self.consequences.splice(..0, self.facts.impact(&self.change())?);
+        for change in self.changes() {
+            self.consequences.splice(..0, self.facts.impact(&change)?);
+        }
         Ok(())
     }
 
@@ -284,39 +387,39 @@ impl Plan {
     ///
     /// # Errors
     /// With the losses.
-    pub fn check_consent(&self, purpose: Purpose) -> Result<(), Refusal> {
-        let losses = self.consequences_from(purpose, Verdict::Stops);
+    pub fn check_consent(&self) -> Result<(), Refusal> {
+        let losses = self.consequences_from(Verdict::Stops);
         if losses.is_empty() || self.caller.accepts_loss {
             return Ok(());
         }
-        let losses = Message::clauses(losses.into_iter().take(MAX_NAMED_LOSSES));
+        let losses = named_losses(losses);
         Err(Refusal::Impossible(
             self.objection.clone().unwrap_or_else(|| message!("change-would-lose", losses)),
         ))
     }
 
     /// The warnings of the reply, with the consequences that the call was not asked for.
-    pub fn warnings(&self, purpose: Purpose) -> Vec<Message> {
-        [self.warnings.clone(), self.consequences_from(purpose, Verdict::Warns)].concat()
+    pub fn warnings(&self) -> Vec<Message> {
+        [self.warnings.clone(), self.consequences_from(Verdict::Warns)].concat()
     }
 
     /// The answer to a dry run.
-    pub fn impact(&self, purpose: Purpose) -> Impact {
-        let verdicts = self.consequences.iter().map(|consequence| purpose.verdict(consequence));
+    pub fn impact(&self) -> Impact {
+        let verdicts = self.verdicts().map(|(_, verdict)| verdict);
         let worst = verdicts.chain(self.warnings.first().map(|_| Verdict::Warns)).max();
         let worst = worst.unwrap_or(Verdict::GoesAhead);
-        let encode = |consequence: &Consequence| {
-            consequence.encode(self.caller.scope.as_ref(), purpose.verdict(consequence) == Verdict::GoesAhead)
+        let encode = |(consequence, verdict): (&Consequence, _)| {
+            consequence.encode(self.caller.scope.as_ref(), verdict == Verdict::GoesAhead)
         };
         let change = self.change();
-        let silent = silent_nodes(&self.facts).filter(|_| change.needs_reports(&self.facts.state));
+        let silent = silent_nodes(&self.facts).filter(|_| self.needs_reports());
         let lines = self.warnings.iter().chain(&self.notes).cloned().chain(silent);
         Impact {
             act: String::new(),
             unchanged: !self.is_changed && self.action.is_none(),
             claims: change.claim().and_then(|claim| serde_json::to_vec(&claim).ok()).unwrap_or_default(),
             lines: gemel_rpc::text::plan(lines, false).lines,
-            consequences: self.consequences.iter().map(encode).collect(),
+            consequences: self.verdicts().map(encode).collect(),
             verdict: if self.caller.accepts_loss { worst.min(Verdict::Warns) } else { worst }
                 .name()
                 .to_owned(),
@@ -324,19 +427,25 @@ impl Plan {
     }
 
     /// The response of a call that answers with its plan.
-    pub fn description(&self, purpose: Purpose, is_dry_run: bool) -> messages::Plan {
+    pub fn description(&self, is_dry_run: bool) -> messages::Plan {
         if !is_dry_run {
-            return gemel_rpc::text::plan(self.notes.clone(), true);
+            return gemel_rpc::text::plan(self.notes.clone(), self.is_changed || self.action.is_some());
         }
-        let stop = self.check_consent(purpose).err().map(|_| message!("change-would-stop"));
-        let lines = self.notes.iter().cloned().chain(self.warnings(purpose)).chain(stop);
-        let Impact { verdict, claims, .. } = self.impact(purpose);
+        let stop = self.check_consent().err().map(|_| message!("change-would-stop"));
+        let lines = self.notes.iter().cloned().chain(self.warnings()).chain(stop);
+        let Impact { verdict, claims, .. } = self.impact();
         messages::Plan { verdict, claims, ..gemel_rpc::text::plan(lines, false) }
     }
 
-    fn consequences_from(&self, purpose: Purpose, least: Verdict) -> Vec<Message> {
-        let chosen = self.consequences.iter().filter(|consequence| purpose.verdict(consequence) >= least);
-        chosen.map(|consequence| consequence.message(self.caller.scope.as_ref())).collect()
+    fn verdicts(&self) -> impl Iterator<Item = (&Consequence, Verdict)> {
+        let judged =
+            self.consequences.iter().map(|consequence| (consequence, self.purpose.verdict(consequence)));
+        self.objections.iter().map(|loss| (loss, Verdict::Stops)).chain(judged)
+    }
+
+    fn consequences_from(&self, least: Verdict) -> Vec<Message> {
+        let chosen = self.verdicts().filter(|(_, verdict)| *verdict >= least);
+        chosen.map(|(consequence, _)| consequence.message(self.caller.scope.as_ref())).collect()
     }
 }
 
@@ -345,6 +454,11 @@ impl Event {
         self.evidence.push((key, value.to_string()));
         self
     }
+}
+
+/// The first few of these losses.
+pub fn named_losses(losses: impl IntoIterator<Item = Message>) -> Message {
+    Message::clauses(losses.into_iter().take(MAX_NAMED_LOSSES))
 }
 
 /// What a prediction from these facts leaves out.
@@ -356,11 +470,6 @@ pub fn silent_nodes(facts: &Facts) -> impl Iterator<Item = Message> {
 /// The claims of earlier dry runs, from the sequence of JSON values in their [`Impact`]s.
 pub fn decode_claims(encoded: &[u8]) -> impl Iterator<Item = Change> {
     serde_json::Deserializer::from_slice(encoded).into_iter().map_while(|change| Change::claim(&change.ok()?))
-}
-
-/// A part of the [`Input`] that the request's call has to gather.
-pub(crate) fn gathered<T>(input: Option<T>) -> Result<T, Refusal> {
-    input.ok_or_else(|| Refusal::Broken(Message::plain("an input of the plan was not gathered")))
 }
 
 fn apply(state: &mut ControlState, command: Command) -> Result<Outcome, Rejection> {

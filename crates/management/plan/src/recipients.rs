@@ -9,6 +9,7 @@ use gemel_message::message;
 use gemel_rpc::management::{self as messages, Severity};
 
 impl Planner for messages::SetAlertRequest {
+    const READS_SECRETS: bool = true;
     type Outcome = messages::Alert;
 
     fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal> {

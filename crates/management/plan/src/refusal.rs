@@ -11,7 +11,7 @@ use gemel_volume::SnapshotError;
 use gemel_volume::device::DeviceError;
 
 /// Why an operation was refused or failed. The text says what to do.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
 pub enum Refusal {
     /// An argument, such as a name, size or secret, is invalid.
@@ -34,6 +34,8 @@ pub enum Refusal {
     Silent(Message),
     /// An internal failure of the node.
     Broken(Message),
+    /// A plan has asked [`crate::questions`], and is made again with the answers. No caller sees this.
+    Unanswered(Message),
 }
 
 impl ToMessage for Refusal {
@@ -48,7 +50,8 @@ impl ToMessage for Refusal {
             | Self::Stale(text)
             | Self::Elsewhere(text)
             | Self::Silent(text)
-            | Self::Broken(text) => text.to_message(),
+            | Self::Broken(text)
+            | Self::Unanswered(text) => text.to_message(),
         }
     }
 }
@@ -124,6 +127,7 @@ impl From<Failure> for Refusal {
             FailureKind::Invalid => Self::Invalid(message),
             FailureKind::NotFound => Self::NotFound(message),
             FailureKind::Stale | FailureKind::Elsewhere => Self::Elsewhere(message),
+            FailureKind::Unanswered => Self::Unanswered(message),
             _ => Self::Impossible(message),
         }
     }
@@ -135,6 +139,7 @@ impl From<Refusal> for Failure {
             Refusal::Invalid(_) => FailureKind::Invalid,
             Refusal::NotFound(_) => FailureKind::NotFound,
             Refusal::Stale(_) => FailureKind::Stale,
+            Refusal::Unanswered(_) => FailureKind::Unanswered,
             Refusal::Elsewhere(_) | Refusal::Unknown(_) | Refusal::Silent(_) => FailureKind::Elsewhere,
             Refusal::Exists(_) | Refusal::Denied(_) | Refusal::Impossible(_) | Refusal::Broken(_) => {
                 FailureKind::Refused

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::plan::gathered;
 use crate::{Plan, Planner, Refusal};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::authority::AuthorityCommand;
@@ -16,8 +15,10 @@ impl Planner for messages::RotateCaRequest {
     type Outcome = messages::Plan;
 
     fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal> {
-        let (config, state) = (gathered(plan.input.config.clone())?, plan.state());
-        let Some((pair, status)) = config.pair.as_ref().zip(plan.input.quorum.clone()) else {
+        // One node must be able to open the secrets.
+        plan.check_authority()?;
+        let (config, state) = (plan.config()?, plan.state());
+        let Some((pair, status)) = config.pair.as_ref().zip(plan.quorum.clone()) else {
             return Err(Refusal::Impossible(message!("rotation-needs-pair")));
         };
         let (known, mut members, mut left_out) =

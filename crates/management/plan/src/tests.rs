@@ -1,15 +1,22 @@
 //! The rules of the plans, as tables of requests and what comes of them.
 
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::disks::PoolAction;
+use crate::questions::{Answers, Question};
 use crate::{Caller, LocalNode, Plan, Planner, Refusal};
+use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
 use gemel_message::ToMessage;
 use gemel_model::facts::Facts;
 use gemel_model::impact::Change;
 use gemel_node::engine::{DiskChange, DiskReport, DiskState};
+use gemel_node::engine::{EngineReport, VolumeSnapshot};
+use gemel_node::internal_requests::PoolOutlook;
 use gemel_rpc::management::*;
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 const GIB: u64 = 1 << 30;
 const INITIATOR: &str = "iqn.2026-01.org.example:esx";
@@ -19,11 +26,26 @@ const INITIATOR: &str = "iqn.2026-01.org.example:esx";
 struct Site {
     state: ControlState,
     accepts_loss: bool,
+    /// What the pool of `a` says.
+    report: Arc<EngineReport>,
+    snapshots: Vec<VolumeSnapshot>,
+    /// Of `db`.
+    sessions: u64,
+    is_open: Option<bool>,
+    other_pool: Option<gemel_rpc::management::Pool>,
 }
 
 impl Site {
     fn new() -> Self {
-        let mut site = Self { state: ControlState::new(), accepts_loss: false };
+        let mut site = Self {
+            state: ControlState::new(),
+            accepts_loss: false,
+            report: Arc::default(),
+            snapshots: Vec::new(),
+            sessions: 0,
+            is_open: None,
+            other_pool: None,
+        };
         let cluster = Command::CreateCluster {
             name: "demo".parse().unwrap(),
             uuid: ClusterUuid([1; 16]),
@@ -54,11 +76,88 @@ impl Site {
     }
 
     fn plan<P: Planner>(&self, request: &P) -> Result<Plan, Refusal> {
-        let mut plan = self.empty_plan();
-        request.plan(&mut plan)?;
-        plan.assess()?;
-        plan.check_consent(P::PURPOSE)?;
-        Ok(plan)
+        Ok(self.outcome(request)?.0)
+    }
+
+    /// The plan once its reads are answered. Its steps are still due.
+    fn outcome<P: Planner>(&self, request: &P) -> Result<(Plan, P::Outcome), Refusal> {
+        let mut answers = Answers::default();
+        loop {
+            let mut plan = self.empty_plan();
+            (plan.answers, plan.purpose) = (answers, P::PURPOSE);
+            match request.plan(&mut plan) {
+                Err(Refusal::Unanswered(_)) => {}
+                planned => {
+                    let outcome = planned?;
+                    plan.assess()?;
+                    return plan.check_consent().map(|()| (plan, outcome));
+                }
+            }
+            let questions = plan.take_reads();
+            answers = plan.answers;
+            for question in questions {
+                let adding = std::pin::pin!(
+                    answers.add(question, |question| std::future::ready(Ok(self.answer(question))))
+                );
+                assert!(
+                    adding.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_ready()
+                );
+            }
+        }
+    }
+
+    fn answer(&self, question: Question) -> Arc<dyn Any + Send + Sync> {
+        use crate::questions::{PoolQuestion as Pool, SiteQuestion as Site};
+        match question {
+            Question::Pool(Pool::report() | Pool::report_in_time()) => Arc::new(self.report.clone()),
+            Question::Pool(Pool::outlook()) => Arc::new(Arc::<PoolOutlook>::default()),
+            Question::Pool(Pool::await_inventory() | Pool::check_fits(_)) => Arc::new(()),
+            Question::Pool(Pool::failing_disks()) => Arc::new(BTreeSet::from(["/dev/sd1".to_owned()])),
+            Question::Pool(Pool::snapshots(_)) => Arc::new(Arc::<[_]>::from(self.snapshots.clone())),
+            Question::Pool(Pool::protection_time(_)) => Arc::new(1000_u64),
+            Question::Pool(Pool::is_short_of_space() | Pool::is_being_cloned(_)) => Arc::new(false),
+            Question::Site(Site::other_pool()) => Arc::new(self.other_pool.clone()),
+            Question::Pool(Pool::check_not_source(_)) => Arc::new(()),
+            Question::Pool(Pool::stored_snapshots(_)) => {
+                Arc::new(Vec::from_iter(self.snapshots.iter().map(|snapshot| snapshot.record.clone())))
+            }
+            Question::Pool(Pool::expansion(..)) => Arc::new(gemel_node::engine::ExpansionPlan {
+                capacity_bytes: (1000, 2000),
+                ..Default::default()
+            }),
+            Question::Site(Site::snapshots_named(volumes, name)) => {
+                let known = volumes.into_iter().zip(&self.snapshots).map(|(volume, snapshot)| Snapshot {
+                    volume,
+                    name: name.clone(),
+                    protected_until_ms: snapshot.record.protected_until_unix_ms,
+                    ..Default::default()
+                });
+                Arc::new(Vec::from_iter(known))
+            }
+            Question::Site(Site::reports()) => Arc::new(Arc::new(self.empty_plan().facts)),
+            Question::Site(Site::is_open(_)) => Arc::new(self.is_open),
+            Question::Site(Site::time_zone()) => Arc::new(None::<String>),
+            Question::Site(Site::reclaim_space() | Site::drop_unused_snapshots(_)) => Arc::new(()),
+            Question::Site(Site::sessions(volumes)) => {
+                let used = volumes.into_iter().filter(|id| id.0 == 1 && self.sessions > 0);
+                Arc::new(BTreeMap::from_iter(used.map(|id| (id, self.sessions))))
+            }
+            question => panic!("{question:?}"),
+        }
+    }
+
+    /// Gives `db` a snapshot.
+    fn with_snapshot(mut self, name: &str, protected_until_unix_ms: Option<u64>) -> Self {
+        let id = self.snapshots.len() as u64 + 1;
+        let (name, kind) = (name.to_owned(), SnapshotKind::Manual);
+        let record =
+            SnapshotRecord { id, name, taken_unix_ms: 1, protected_until_unix_ms, kind, group: None };
+        self.snapshots.push(VolumeSnapshot {
+            volume: VolumeId(1),
+            version: Version { epoch: 0, sequence: id },
+            record,
+        });
+        self
     }
 
     /// Commits a request. Returns `changed`, `unchanged` or the code of the refusal.
@@ -217,7 +316,7 @@ fn cluster_settings() {
 fn a_plan_has_no_batch_in_a_format_without_batches() {
     let mut stored = serde_json::to_value(Site::new().state).unwrap();
     stored["format"] = 20.into();
-    let site = Site { state: serde_json::from_value(stored).unwrap(), accepts_loss: false };
+    let site = Site { state: serde_json::from_value(stored).unwrap(), ..Site::new() };
     assert_eq!(site.state.format(), 20);
     let plan = site.plan(&SetMaintenanceRequest { node: "b".to_owned(), on: false }).unwrap();
     assert!(matches!(plan.change(), Change::Commands(commands) if commands.is_empty()));
@@ -233,15 +332,18 @@ fn disks() {
         ..Default::default()
     };
     let fail = |name: &str, force, second| {
-        let mut plan = Site::new().empty_plan();
-        plan.input.report.pool.disks = vec![disk(0, DiskState::Ok), disk(1, second), disk(2, DiskState::Ok)];
-        plan.input.report.pool.redundancy = 1;
-        plan.input.failing_paths = ["/dev/sd1".to_owned()].into();
-        let planned = FailDiskRequest { disk: name.to_owned(), force, ..Default::default() }.plan(&mut plan);
-        match (planned, plan.pool_action()) {
-            (Err(refusal), _) => refusal.to_message().id().to_owned(),
-            (_, Some(PoolAction::Disks(DiskChange::Fail { disk, .. }))) => disk.clone(),
-            (_, other) => format!("{other:?}"),
+        let mut site = Site::new();
+        let pool = &mut Arc::make_mut(&mut site.report).pool;
+        (pool.disks, pool.redundancy) =
+            (vec![disk(0, DiskState::Ok), disk(1, second), disk(2, DiskState::Ok)], 1);
+        match site
+            .plan(&FailDiskRequest { disk: name.to_owned(), force, ..Default::default() })
+            .as_ref()
+            .map(Plan::pool_action)
+        {
+            Err(refusal) => refusal.to_message().id().to_owned(),
+            Ok(Some(PoolAction::Disks(DiskChange::Fail { disk, .. }))) => disk.clone(),
+            Ok(other) => format!("{other:?}"),
         }
     };
     for (name, force, second, expected) in [
@@ -254,6 +356,154 @@ fn disks() {
         ("id1", true, DiskState::Spare, "disk-not-in-pool"),
     ] {
         assert_eq!(fail(name, force, second), expected, "{name} {force} {second:?}");
+    }
+}
+
+fn delete(name: &str) -> DeleteVolumeRequest {
+    DeleteVolumeRequest { name: name.to_owned(), ..Default::default() }
+}
+
+fn clone(snapshot: &str, name: &str) -> CloneVolumeRequest {
+    CloneVolumeRequest {
+        volume: "db".to_owned(),
+        snapshot: snapshot.to_owned(),
+        name: name.to_owned(),
+        ..Default::default()
+    }
+}
+
+#[test]
+fn deleting() {
+    Site::new().check([(delete("db"), "changed"), (delete("mail"), "volume-served-by-other-node")]);
+    Site { sessions: 1, ..Site::new() }.check([
+        (delete("db"), "volume-delete-has-sessions"),
+        (DeleteVolumeRequest { force: true, ..delete("db") }, "changed"),
+    ]);
+    Site::new().with_snapshot("expired", Some(999)).check([(delete("db"), "changed")]);
+    let mut held = Site::new().with_snapshot("audit", Some(5000));
+    held.check([(delete("db"), "snapshot-still-protected")]);
+    assert_eq!(held.call(&DeleteVolumeRequest { deferred: true, purge: true, ..delete("db") }), "changed");
+    assert_eq!(held.state.retained(VolumeId(1)).unwrap().protected_until_ms, Some(5000));
+}
+
+#[test]
+fn many_volumes_change_together_or_not_at_all() {
+    let mut site = Site::new().with_snapshot("daily", None);
+    assert_eq!(site.call(&clone("daily", "copy")), "changed");
+    let deleting = |names: &[&str]| ChangeVolumesRequest {
+        deletions: names.iter().map(|name| delete(name)).collect(),
+        settings: Vec::new(),
+    };
+    site.check([
+        (deleting(&["copy", "db"]), "changed"),
+        (deleting(&["db", "copy"]), "volume-has-clones"),
+        (deleting(&["copy", "mail"]), "volume-served-by-other-node"),
+        (
+            ChangeVolumesRequest { settings: vec![set("db")], ..deleting(&["copy"]) },
+            "request-fields-conflict",
+        ),
+    ]);
+}
+
+#[test]
+fn cloning() {
+    let mut site = Site::new().with_snapshot("daily", None).with_snapshot("weekly", None);
+    assert_eq!(site.call(&clone("daily", "copy")), "changed");
+    site.check([
+        (clone("hourly", "new"), "snapshot-name-not-found"),
+        (clone("daily", "copy"), "volume-exists"),
+        (CloneVolumeRequest { if_not_exists: true, ..clone("daily", "copy") }, "unchanged"),
+        (CloneVolumeRequest { if_not_exists: true, ..clone("weekly", "copy") }, "volume-exists"),
+        (CloneVolumeRequest { size_bytes: GIB / 2, ..clone("daily", "new") }, "clone-smaller-than-origin"),
+        (CloneVolumeRequest { at_ms: Some(1), ..clone("daily", "new") }, "clone-source-ambiguous"),
+    ]);
+    let steps = |snapshot| site.plan(&clone(snapshot, "new")).unwrap().take_steps().len();
+    assert_eq!(
+        [steps("daily"), steps("")],
+        [0, 1],
+        "only a clone of the present contents takes a snapshot first"
+    );
+}
+
+#[test]
+fn snapshots() {
+    let mut site = Site::new().with_snapshot("daily", None).with_snapshot("audit", Some(5000));
+    assert_eq!(site.call(&clone("daily", "copy")), "changed");
+    let remove = |name: &str, deferred| DeleteSnapshotRequest {
+        volume: "db".to_owned(),
+        name: name.to_owned(),
+        deferred,
+    };
+    site.check([
+        (remove("audit", true), "snapshot-still-protected"),
+        (remove("daily", false), "snapshot-needed-by-clone"),
+        (remove("daily", true), "changed"),
+    ]);
+    assert_eq!(site.call(&delete("copy")), "changed");
+    site.check([(remove("daily", false), "changed")]);
+    let take = |name: &str, if_not_exists, protected_until_ms| CreateSnapshotRequest {
+        volume: "db".to_owned(),
+        name: name.to_owned(),
+        if_not_exists,
+        protected_until_ms,
+        ..Default::default()
+    };
+    site.check([
+        (take("daily", false, None), "volume-snapshot-exists"),
+        (take("daily", true, None), "unchanged"),
+        (take("daily", true, Some(5000)), "volume-snapshot-exists"),
+        (take("new", false, Some(999)), "protection-date-in-past"),
+    ]);
+    let roll_back =
+        RollBackSnapshotRequest { volume: "db".to_owned(), name: "daily".to_owned(), ..Default::default() };
+    Site { sessions: 2, ..site }.check([(roll_back, "rollback-volume-has-sessions")]);
+}
+
+#[test]
+fn a_volume_is_not_lost_while_it_waits_for_its_pool_or_its_start() {
+    for (is_open, is_pool_offline, is_kept) in
+        [(None, false, true), (Some(false), false, false), (Some(false), true, true)]
+    {
+        let mut site = Site { is_open, ..Site::new() };
+        Arc::make_mut(&mut site.report).pool.offline = is_pool_offline;
+        assert_eq!(site.call(&delete("db")), "changed");
+        assert_eq!(site.state.deleted_volumes().count() == 1, is_kept, "{is_open:?} {is_pool_offline}");
+    }
+}
+
+#[test]
+fn existing_snapshots_do_not_pass_for_better_protected_ones() {
+    let compared = |known: [Option<u64>; 2], protected_until_ms| {
+        let site = Site::new().with_snapshot("of-db", known[0]).with_snapshot("of-mail", known[1]);
+        let (volumes, name) = (vec!["db".to_owned(), "mail".to_owned()], "audit".to_owned());
+        let request = CreateSnapshotGroupRequest {
+            volumes,
+            name,
+            protected_until_ms,
+            if_not_exists: true,
+            ..Default::default()
+        };
+        site.plan(&request).map(|plan| plan.warnings().len()).ok()
+    };
+    assert_eq!(compared([Some(5000), None], Some(5000)), None);
+    assert_eq!(compared([Some(5000), Some(4000)], Some(5000)), Some(1));
+    assert_eq!(compared([Some(5000), Some(6000)], Some(5000)), Some(0));
+    assert_eq!(compared([Some(5000), None], None), Some(0));
+}
+
+#[test]
+fn expanding() {
+    Site::new().check([(
+        ExpandPoolRequest { paths: vec!["sdb".to_owned()], ..Default::default() },
+        "disk-path-not-absolute",
+    )]);
+    for (capacity_bytes, limiting) in [(1000, ("b", 1000)), (1990, ("", 0)), (3000, ("", 0))] {
+        let site = Site {
+            other_pool: Some(Pool { node: "b".to_owned(), capacity_bytes, ..Default::default() }),
+            ..Site::new()
+        };
+        let (_, expansion) = site.outcome(&ExpandPoolRequest::default()).unwrap();
+        assert_eq!((expansion.limiting_node.as_str(), expansion.limiting_capacity_bytes), limiting);
     }
 }
 

@@ -1,6 +1,5 @@
 //! Console users, API tokens and administrator identities.
 
-use crate::plan::gathered;
 use crate::{Plan, Planner, Refusal};
 use gemel_authentication::key;
 use gemel_cluster::name::{NodeName, TokenName, UserName};
@@ -25,7 +24,7 @@ impl Planner for messages::AddUserRequest {
         }
         let (password, invitation, access) = match self.password.is_empty() {
             true => link(plan, &name).map(|(invitation, access)| (None, Some(invitation), access))?,
-            false => (Some(gathered(plan.input.password.clone())?), None, without_link(&name)),
+            false => (Some(plan.password_hash(self.password.clone())?), None, without_link(&name)),
         };
         plan.apply(Command::AddUser { name: name.clone(), role, password, invitation })?;
         plan.log("user-added", message!("user-added", user = name, role = role_name(role)));
@@ -74,7 +73,7 @@ impl Planner for messages::SetPasswordRequest {
             plan.log("user-invited", message!("user-password-link-created", user = name));
             return Ok(access);
         }
-        let (password, set_unix_ms) = (gathered(plan.input.password.clone())?, plan.facts.now_ms);
+        let (password, set_unix_ms) = (plan.password_hash(self.password.clone())?, plan.facts.now_ms);
         plan.apply(Command::SetPassword { name: name.clone(), password, by: None, set_unix_ms })?;
         plan.log("password-set", message!("user-password-set", user = name));
         Ok(without_link(&name))
@@ -93,6 +92,7 @@ impl Planner for messages::CreateApiTokenRequest {
     type Outcome = messages::ApiToken;
 
     fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal> {
+        plan.count_token_change(self.user.parse()?, plan.caller.role)?;
         let (user, name): (UserName, TokenName) = (self.user.parse()?, self.name.parse()?);
         let users_role = plan.state().user(&user).map(|user| user.role);
         let max_role = users_role.ok_or_else(|| Rejection::NoSuchUser(user.clone()))?.min(plan.caller.role);
@@ -103,7 +103,7 @@ impl Planner for messages::CreateApiTokenRequest {
                 message!("api-token-role-too-high", user, max = role_name(max_role), role = role_name(role));
             return Err(Refusal::Impossible(message));
         }
-        let (scope, key, now_ms) = (scope_of(self)?, plan.key()?, plan.facts.now_ms);
+        let (scope, key, now_ms) = (scope_of(self)?, plan.new_key()?, plan.facts.now_ms);
         let valid_ms = self.valid_seconds.saturating_mul(1000);
         let until_unix_ms = (valid_ms > 0).then(|| now_ms.saturating_add(valid_ms));
         let token = ApiToken { key: key.digest(), role, created_unix_ms: now_ms, until_unix_ms };
@@ -132,6 +132,7 @@ impl Planner for messages::RemoveApiTokenRequest {
     type Outcome = messages::RemoveApiTokenResponse;
 
     fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal> {
+        plan.count_token_change(self.user.parse()?, plan.caller.role)?;
         let (user, name): (UserName, TokenName) = (self.user.parse()?, self.name.parse()?);
         if !plan.apply(Command::RemoveToken { user: user.clone(), name: name.clone() })? {
             return Err(Refusal::NotFound(message!("api-token-not-found", user, name)));
@@ -192,8 +193,8 @@ fn check_not_last_administrator(plan: &Plan, user: &UserName) -> Result<(), Refu
 }
 
 /// A link with which a user sets a password.
-fn link(plan: &Plan, name: &UserName) -> Result<(Invitation, Access), Refusal> {
-    let (key, until_ms) = (plan.key()?, plan.facts.now_ms.saturating_add(LINK_LIFETIME_MS));
+fn link(plan: &mut Plan, name: &UserName) -> Result<(Invitation, Access), Refusal> {
+    let (key, until_ms) = (plan.new_key()?, plan.facts.now_ms.saturating_add(LINK_LIFETIME_MS));
     // Neither value needs URL encoding.
     let link = format!("/welcome?user={name}&key={key}");
     let access = messages::UserAccess { link, until_ms, ..without_link(name).0 };

@@ -241,40 +241,6 @@ pub enum Request {
     Stop(Reply<()>),
 }
 
-impl Request {
-    /// Whether a dry run may make it.
-    fn is_query(&self) -> bool {
-        use crate::internal_requests::MigrationRequest::{Compare, Links, Survey};
-        match self {
-            Self::ExpandPool(ExpandRequest { is_dry_run, .. }, ..) | Self::ShrinkPool(_, is_dry_run, _) => {
-                *is_dry_run
-            }
-            Self::CheckDisks(..)
-            | Self::Sessions(_)
-            | Self::FreeSpace(_)
-            | Self::Inventory(_)
-            | Self::Report(_)
-            | Self::Outlook(_) => true,
-            Self::ReportVolume(..) | Self::StoredSettings(..) | Self::Shortage(..) | Self::Overcount(_) => {
-                true
-            }
-            Self::ListRecoveryPoints(..)
-            | Self::ListSnapshots(..)
-            | Self::SnapshotRecords(..)
-            | Self::DataEnd(..)
-            | Self::SetAside(..) => true,
-            Self::LookAtRanges(..) | Self::IsCutOff(..) | Self::ReadSnapshot(..) | Self::ReadUnpinned(..) => {
-                true
-            }
-            Self::SnapshotSpace(..)
-            | Self::RollbackBytes(..)
-            | Self::Group(GroupRequest::Candidates(..))
-            | Self::Migration(Links(_) | Survey(..) | Compare(..)) => true,
-            _ => false,
-        }
-    }
-}
-
 /// The usual reason of a [`Request::HandOver`].
 pub fn moved_by_administrator() -> Message {
     message!("move-reason-administrator")
@@ -405,11 +371,7 @@ impl EngineHandle {
         make: impl FnOnce(Reply<T>) -> Request,
     ) -> Result<oneshot::Receiver<Result<T, EngineError>>, EngineError> {
         let (reply, answer) = oneshot::channel();
-        let request = make(reply);
-        if !request.is_query() {
-            gemel_rpc::intent::before_change().await;
-        }
-        self.queue.send(request).await.map_err(|_| EngineError::Ended)?;
+        self.queue.send(make(reply)).await.map_err(|_| EngineError::Ended)?;
         Ok(answer)
     }
 }

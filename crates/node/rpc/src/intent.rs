@@ -1,8 +1,8 @@
 //! What the caller of a task wants: a dry run or the real thing, and whether it accepts losses. The calls that the task makes
 //! pass that on.
 //!
-//! A dry run executes the real code up to its first change, and is dropped there, as a call is whose client has gone. So every
-//! way to change something begins with [`before_change`]: the control state, the data plane, and calls to another node.
+//! A client's dry run ends at its first call that would change something: that call is sent as a `PlanCall`, and the node answers
+//! with its plan.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -149,7 +149,7 @@ pub fn is_dry_run() -> bool {
 }
 
 /// Ends a dry run. Any other task goes on.
-pub async fn before_change() {
+pub async fn end_dry_run() {
     if let Some(stop) = stop() {
         stop.reached.notify_one();
         std::future::pending().await
@@ -160,7 +160,7 @@ pub async fn before_change() {
 pub async fn end_with<T>(plan: Impact) -> T {
     add_claims(&plan.claims);
     stop().inspect(|stop| stop.add([plan]));
-    before_change().await;
+    end_dry_run().await;
     unreachable!("a plan is made only in a dry run")
 }
 
@@ -172,24 +172,9 @@ pub async fn step<T>(work: impl Future<Output = T>) -> Option<T> {
     result
 }
 
-/// Runs housekeeping that the node would do without the call, also in a dry run.
+/// Runs work that is no part of the call, also in a dry run.
 pub fn aside<F: Future>(work: F) -> impl Future<Output = F::Output> {
     CURRENT.scope(None, work)
-}
-
-/// The intent of a task, for work that another task does on its behalf.
-pub struct Carried(Option<(Intent, Option<Arc<Stop>>)>);
-
-impl Carried {
-    /// That of this task.
-    pub fn current() -> Self {
-        Self(CURRENT.try_with(Clone::clone).ok().flatten())
-    }
-
-    /// Runs `work` with it. In a dry run, that never goes past its first change.
-    pub fn around<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
-        CURRENT.scope(self.0, work)
-    }
 }
 
 /// Whether the call with this name may change something.

@@ -9,18 +9,33 @@ use crate::frame::Intent;
 use crate::grouping::{
     Newcomers, automatic_number, companions, is_automatic, is_formed, is_sent_to, of_volume,
 };
+use crate::grouping::{form, new_source};
 use crate::link::within;
 use crate::names::spare;
+use crate::pairing::inherit_limits;
 use crate::pairing::paired;
-use crate::records::{Group, identity, superseded};
-use crate::roles::{is_promoting, valid_schedule};
-use crate::{Failure, FailureKind, Replicator, Settings, Site};
+use crate::records::find_by_id;
+use crate::records::{identity, superseded};
+use crate::roles::is_promoting;
+use crate::{Draft, all, roles};
+use crate::{Failure, FailureKind, Replicator, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::replication::{Replication, ReplicationRole, SourceState};
+use gemel_cluster::state::replication::{Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
+
+/// The outcome of sending machines back.
+pub struct Reversal {
+    remote: RemoteName,
+    /// The volumes that the remote takes.
+    pub sent: Vec<VolumeId>,
+    /// The first volume of each machine that is sent already, and gets a transfer.
+    repeated: Vec<VolumeId>,
+    /// Why it does not take the others.
+    pub refusal: Option<Failure>,
+}
 
 /// What makes volumes one machine.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -31,72 +46,6 @@ enum Bond {
 }
 
 impl<S: Site> Replicator<S> {
-    /// Makes the selected volumes that are replicated with `remote` its replicas, all or none. Returns them.
-    ///
-    /// # Errors
-    /// If there are none, or hosts use one.
-    pub async fn accept_selection(
-        &self,
-        selection: &Selection,
-        remote: &RemoteName,
-    ) -> Result<Vec<VolumeId>, Failure> {
-        let all: Vec<_> = self.site.state(|state| {
-            paired(state, remote)?;
-            let is_own = |id: &VolumeId| {
-                state.replication(*id).is_some_and(|replication| replication.remote == *remote)
-            };
-            Ok::<_, Failure>(chosen(state, selection)?.0.into_iter().filter(is_own).collect())
-        })?;
-        if all.is_empty() {
-            return Err(FailureKind::NotFound.because(message!(
-                "recovery-nothing-to-accept",
-                label = selection.label(),
-                remote
-            )));
-        }
-        let mut writable = Vec::new();
-        for id in all.iter().copied() {
-            let (record, own) = self.record(id)?;
-            if !own.is_read_only() {
-                self.check_unused(&record).await?;
-                writable.push(id);
-            }
-        }
-        let now_ms = self.now_ms();
-        let accept = |_: &ControlState, records: &mut Group| {
-            for own in records.values_mut().filter(|replication| !replication.is_read_only()) {
-                crate::roles::make_replica(own, now_ms);
-                own.group = automatic_number(self.runtime.random());
-            }
-            Ok(())
-        };
-        self.modify_all(|_| Ok(writable.clone()), accept).await.map(|()| all)
-    }
-
-    /// Sends the selected volumes back, machine by machine: promoted ones, new ones, and those that are being sent back already.
-    /// `to` replaces a remote that is gone. Returns the volumes, for each of which a transfer has been requested.
-    ///
-    /// # Errors
-    /// If the remote is unreachable, or refuses a volume. It gets the other volumes all the same.
-    pub async fn reverse_selection(
-        &self,
-        selection: &Selection,
-        to: Option<RemoteName>,
-    ) -> Result<Vec<VolumeId>, Failure> {
-        let (remote, all) = self.site.state(|state| {
-            let (mut all, _) = chosen(state, selection)?;
-            let remote = destination(state, (&all, selection), to)?;
-            all.retain(|id| state.volume_by_id(*id).is_some_and(|record| !record.is_retired()));
-            all.retain(|id| {
-                state.replication(*id).is_none_or(|replication| {
-                    replication.role == ReplicationRole::Promoted || is_sent_to(replication, &remote)
-                })
-            });
-            Ok::<_, Failure>((remote, all))
-        })?;
-        self.send_back(&all, &remote, true).await
-    }
-
     /// Limits the promotion of a failback to the machines that return. A third site that still answers keeps the others. Returns
     /// the warning about them.
     pub async fn limit_to_failback(&self, selection: &mut Selection) -> Option<gemel_message::Message> {
@@ -109,7 +58,7 @@ impl<S: Site> Replicator<S> {
             let ready = machine.disks.iter().filter(|disk| disk.state == DiskState::Ready);
             for id in ready.filter_map(|disk| disk.volume) {
                 let (record, own) = self.record(id).ok()?;
-                let offer = self.offer(&record, &own, Intent::CheckReverse, None);
+                let offer = self.offer(&record, &own, Intent::CheckReverse);
                 let stays = match within(&*self.runtime, self.second * PROBE_SECONDS, offer).await {
                     Ok(_) => is_earlier,
                     Err(failure) if failure.kind.is_transient() => return None,
@@ -132,118 +81,31 @@ impl<S: Site> Replicator<S> {
         Some(message!("recovery-machines-stay", volumes))
     }
 
-    /// Makes volumes sources, machine by machine. Machines that are sent already get a transfer if `repeats`.
+    /// Makes volumes sources, machine by machine.
     pub(crate) async fn send_back(
         &self,
         volumes: &BTreeSet<VolumeId>,
         remote: &RemoteName,
-        repeats: bool,
-    ) -> Result<Vec<VolumeId>, Failure> {
-        let machines = self.site.state(|state| {
-            let is_due = |id: &VolumeId| {
-                repeats || state.replication(*id).is_none_or(|replication| replication.source().is_none())
-            };
-            let all = if volumes.iter().any(is_due) { machines(state, volumes) } else { BTreeMap::new() };
-            Vec::from_iter(all.into_iter().filter(|(_, disks)| disks.iter().any(is_due)))
-        });
-        let mut groups = self.site.state(|state| self.site.policy_groups(state));
-        groups.retain(|group| group.remote == *remote);
-        let (mut sent, mut refusals) = (Vec::new(), Vec::new());
-        for (bond, volumes) in machines {
-            let (mut members, mut newcomers) = (BTreeSet::new(), Newcomers::new());
-            for id in volumes {
-                let (record, known) = self.find_by_id(id)?;
-                let prepared = match known {
-                    Some(own) if own.source().is_some() => Ok(None),
-                    Some(own) => {
-                        self.reversed(&record, &own, remote).await.map(|new| Some((Some(own.revision), new)))
-                    }
-                    None => self.new_source(&record, remote).await.map(|new| Some((None, new))),
-                };
-                match prepared {
-                    Ok(new) => {
-                        members.insert(id);
-                        newcomers.extend(new.map(|new| (id, new)));
-                    }
-                    Err(failure) if failure.kind == FailureKind::Link => return Err(failure),
-                    Err(failure) => refusals.push(of_volume(&record, failure)),
-                }
-            }
-            let is_chosen = matches!(bond, Bond::Group(number) if !is_automatic(number));
-            // The remote keeps the objective of the first transfer, so that must be the policy's already.
-            let policy = groups.iter().find(|group| !is_chosen && !group.volumes.is_disjoint(&members));
-            let settings = policy.map(|group| group.settings).unwrap_or_default();
-            match self.send_machine(&members, &newcomers, (remote, settings), !is_chosen).await {
-                Ok(()) => sent.extend(members),
-                Err(failure) => refusals.push(failure),
-            }
+    ) -> Result<(), Failure> {
+        let reversal = self.perform(|draft| send_back(draft, volumes, remote, false)).await?;
+        self.conclude(&reversal).await?;
+        reversal.refusal.map_or(Ok(()), Err)
+    }
+
+    /// Does what follows the commit of a reversal.
+    ///
+    /// # Errors
+    /// If the remote is unreachable.
+    pub async fn conclude(&self, reversal: &Reversal) -> Result<(), Failure> {
+        // One by one, because their transfers keep changing their records.
+        for first in &reversal.repeated {
+            let volume = self.record(*first)?.0.name;
+            self.perform(|draft| roles::run(draft, &volume, false)).await?;
         }
         // Deletions arrive before anyone can promote there.
-        self.until_current(|| self.announce(remote)).await?;
-        let count = refusals.len();
-        refusals
-            .into_iter()
-            .next()
-            .map_or(Ok(sent), |reason| Err(refused(message!("recovery-reversed-in-part", count, reason))))
-    }
-
-    /// Offers the reversal of a promoted volume. Returns its record as a source.
-    async fn reversed(
-        &self,
-        record: &VolumeRecord,
-        known: &Replication,
-        remote: &RemoteName,
-    ) -> Result<Replication, Failure> {
-        if known.role != ReplicationRole::Promoted {
-            return Err(superseded());
-        }
-        let id = known.id.unwrap_or_else(|| self.site.state(|state| state.volume_uuid(record)));
-        let (every_seconds, objective_seconds) = valid_schedule(known.every_seconds, known.objective_seconds);
-        let mut own = Replication {
-            remote: remote.clone(),
-            remote_volume: record.name.clone(),
-            id: Some(id),
-            every_seconds,
-            objective_seconds,
-            since_unix_ms: self.now_ms(),
-            role: ReplicationRole::Source(SourceState::default()),
-            ..known.clone()
-        };
-        match self.offer(record, &own, Intent::CheckReverse, None).await {
-            Err(failure) if failure.kind == FailureKind::Refused => {
-                // The name may be taken there. Any other refusal recurs here, where a dry run sees it.
-                own.remote_volume = spare(&record.name, id);
-                self.offer(record, &own, Intent::CheckReverse, None).await?;
-            }
-            checked => drop(checked?),
-        }
-        self.inherit_limits(record, Some(known), remote).await?;
-        self.offer_reversal(record, &own).await.map(|()| own)
-    }
-
-    /// Forms a machine's group if necessary, and requests a transfer.
-    async fn send_machine(
-        &self,
-        members: &BTreeSet<VolumeId>,
-        newcomers: &Newcomers,
-        (remote, settings): (&RemoteName, Settings),
-        is_automatic: bool,
-    ) -> Result<(), Failure> {
-        let Some(first) = members.first() else { return Ok(()) };
-        if self.site.state(|state| is_formed(state, members, settings)) {
-            return self.request(&self.record(*first)?.0.name, false).await.map(drop);
-        }
-        self.until_current(|| self.form(members, newcomers, (remote, settings), is_automatic)).await
-    }
-
-    /// Repeats a step that a transfer or the other node has overtaken.
-    pub(crate) async fn until_current<T>(
-        &self,
-        step: impl AsyncFn() -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
         let mut attempts = 1;
         loop {
-            match step().await {
+            match self.announce(&reversal.remote).await {
                 Err(failure) if failure.kind == FailureKind::Stale && attempts < MAX_ATTEMPTS => {
                     attempts += 1
                 }
@@ -252,6 +114,140 @@ impl<S: Site> Replicator<S> {
             self.runtime.sleep(self.second / 10).await;
         }
     }
+}
+
+/// Makes the selected volumes that are replicated with `remote` its replicas. Returns them.
+///
+/// # Errors
+/// If there are none, or hosts use one.
+pub fn accept_selection(
+    draft: &mut dyn Draft,
+    selection: &Selection,
+    remote: &RemoteName,
+) -> Result<Vec<VolumeId>, Failure> {
+    let (state, now_ms) = (draft.state(), draft.now_ms());
+    paired(&state, remote)?;
+    let mut accepted = chosen(&state, selection)?.0;
+    accepted.retain(|id| state.replication(*id).is_some_and(|replication| replication.remote == *remote));
+    if accepted.is_empty() {
+        let label = selection.label();
+        return Err(FailureKind::NotFound.because(message!("recovery-nothing-to-accept", label, remote)));
+    }
+    let writable = BTreeSet::from_iter(accepted.iter().copied().filter(|id| !state.is_replica(*id)));
+    let groups = Vec::from_iter(writable.iter().map(|id| automatic_number(draft.random("alone", *id))));
+    draft.check_unused(writable.clone())?;
+    draft.modify(writable, |_, records| {
+        for (own, group) in records.values_mut().zip(groups) {
+            roles::make_replica(own, now_ms);
+            own.group = group;
+        }
+        Ok((accepted.into_iter().collect(), Vec::new()))
+    })
+}
+
+/// Sends the selected volumes back, machine by machine: promoted ones, new ones, and those that are being sent back already.
+/// `to` replaces a remote that is gone.
+///
+/// # Errors
+/// If the remote is unreachable.
+pub fn reverse_selection(
+    draft: &mut dyn Draft,
+    selection: &Selection,
+    to: Option<RemoteName>,
+) -> Result<Reversal, Failure> {
+    let state = draft.state();
+    let (mut volumes, _) = chosen(&state, selection)?;
+    let remote = destination(&state, (&volumes, selection), to)?;
+    volumes.retain(|id| state.volume_by_id(*id).is_some_and(|record| !record.is_retired()));
+    volumes.retain(|id| {
+        state.replication(*id).is_none_or(|replication| {
+            replication.role == ReplicationRole::Promoted || is_sent_to(replication, &remote)
+        })
+    });
+    send_back(draft, &volumes, &remote, true)
+}
+
+/// Makes volumes sources, machine by machine. Machines that are sent already get a transfer if `repeats`.
+fn send_back(
+    draft: &mut dyn Draft,
+    volumes: &BTreeSet<VolumeId>,
+    remote: &RemoteName,
+    repeats: bool,
+) -> Result<Reversal, Failure> {
+    let state = draft.state();
+    let is_due = |id: &VolumeId| {
+        repeats || state.replication(*id).is_none_or(|replication| replication.source().is_none())
+    };
+    let mut machines = if volumes.iter().any(is_due) { machines(&state, volumes) } else { BTreeMap::new() };
+    machines.retain(|_, disks| disks.iter().any(is_due));
+    let (mut newcomers, mut refusals) = (Newcomers::new(), BTreeMap::new());
+    all(machines.values().flatten().map(|id| {
+        let (record, known) = find_by_id(&state, *id)?;
+        let prepared = match known {
+            Some(own) if own.source().is_some() => return Ok(()),
+            Some(own) => reversed(draft, record, own, remote),
+            None => new_source(draft, record, remote),
+        };
+        match prepared {
+            Ok(new) => drop(newcomers.insert(*id, (known.map(|own| own.revision), new))),
+            Err(failure) if matches!(failure.kind, FailureKind::Link | FailureKind::Unanswered) => {
+                return Err(failure);
+            }
+            Err(failure) => drop(refusals.insert(*id, of_volume(record, failure))),
+        }
+        Ok(())
+    }))?;
+    let mut groups = draft.policy_groups();
+    groups.retain(|group| group.remote == *remote);
+    let (mut sent, mut repeated) = (Vec::new(), Vec::new());
+    for (bond, disks) in machines {
+        let members = BTreeSet::from_iter(disks.into_iter().filter(|id| !refusals.contains_key(id)));
+        let Some(first) = members.first().copied() else { continue };
+        let is_chosen = matches!(bond, Bond::Group(number) if !is_automatic(number));
+        // The remote keeps the objective of the first transfer, so that must be the policy's already.
+        let policy = groups.iter().find(|group| !is_chosen && !group.volumes.is_disjoint(&members));
+        let settings = policy.map(|group| group.settings).unwrap_or_default();
+        if is_formed(&state, &members, settings) {
+            repeated.push(first);
+        } else if let Err(failure) = form(draft, &members, &newcomers, (remote, settings), !is_chosen) {
+            refusals.insert(first, failure);
+            continue;
+        }
+        sent.extend(members);
+    }
+    let count = refusals.len();
+    let refusal =
+        refusals.pop_first().map(|(_, reason)| refused(message!("recovery-reversed-in-part", count, reason)));
+    Ok(Reversal { remote: remote.clone(), sent, repeated, refusal })
+}
+
+/// Offers the reversal of a promoted volume. Returns its record as a source.
+fn reversed(
+    draft: &mut dyn Draft,
+    record: &VolumeRecord,
+    known: &Replication,
+    remote: &RemoteName,
+) -> Result<Replication, Failure> {
+    if known.role != ReplicationRole::Promoted {
+        return Err(superseded());
+    }
+    let id = identity(&draft.state(), record);
+    let mut own = Replication {
+        remote: remote.clone(),
+        remote_volume: record.name.clone(),
+        id: Some(id),
+        ..roles::as_source(known, draft.now_ms())
+    };
+    if draft
+        .inquire(draft.offer(record, &own, Intent::CheckReverse))
+        .is_err_and(|failure| failure.kind == FailureKind::Refused)
+    {
+        // The name may be taken there.
+        own.remote_volume = spare(&record.name, id);
+    }
+    draft.inquire(draft.offer(record, &own, Intent::CheckReverse))?;
+    inherit_limits(draft, record, remote)?;
+    draft.prepare(draft.offer(record, &own, Intent::Reverse)).map(|()| own)
 }
 
 /// The volumes with the label, and those that an administrator has grouped with them. Fails during their promotion.

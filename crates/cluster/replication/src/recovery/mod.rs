@@ -7,7 +7,7 @@
 
 pub mod failback;
 pub mod orphans;
-mod promotion;
+pub mod promotion;
 pub mod rehearsal;
 #[cfg(test)]
 mod tests;

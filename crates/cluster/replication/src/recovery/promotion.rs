@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::rehearsal::clear_selection;
 use super::{Disk, DiskState, Plan, Selection, plan};
+use crate::Draft;
 use crate::admission::refused;
 use crate::names::{aside, has_spare_name};
 use crate::records::{Group, record_in, superseded};
 use crate::roles::begin_promotion;
-use crate::{Failure, Replicator, Site};
+use crate::{Failure, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::catalog::CatalogCommand;
 use gemel_cluster::state::third_site::SwitchPhase;
@@ -17,56 +18,36 @@ use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, message};
 
-impl<S: Site> Replicator<S> {
-    /// Begins to promote the selected machines. `switch` is the command of the switch that does it, if one does. Returns
-    /// the plan that it has followed.
-    ///
-    /// # Errors
-    /// If a disk is missing, unless `is_partial`, or if hosts use a source that would change. Nothing has changed.
-    pub async fn promote_selection(
-        &self,
-        selection: &Selection,
-        is_partial: bool,
-        switch: Option<Command>,
-    ) -> Result<Plan, Failure> {
-        let select = |state: &ControlState| {
-            let (cleared, _) = clear_selection(state, selection)?;
-            let state: &ControlState = &cleared;
-            let plan = plan(state, selection);
-            check(&plan, selection, is_partial)?;
-            let promoted = plan.disks().filter(|disk| is_promoted(disk));
-            let ids = promoted
-                .flat_map(|disk| [disk.volume, disk.point.as_ref().map(|(holder, _)| *holder)])
-                .flatten();
-            Ok::<_, Failure>(Vec::from_iter(ids.chain(set_aside(state, &plan, selection).into_keys())))
-        };
-        let mut unused = BTreeSet::new();
-        for id in self.site.state(select)? {
-            let (record, own) = self.record(id)?;
-            if own.source().is_some() && unused.insert(id) {
-                self.check_unused(&record).await?;
-            }
-        }
-        let now_ms = self.now_ms();
-        self.modify_with(select, |state, records| {
-            if records.iter().any(|(id, replication)| replication.source().is_some() && !unused.contains(id))
-            {
-                return Err(superseded());
-            }
-            let (cleared, mut commands) = clear_selection(state, selection)?;
-            let plan = plan(&cleared, selection);
-            commands.extend(begin(&cleared, (&plan, selection), records, now_ms)?);
-            let switches = BTreeMap::from_iter(plan.disks().filter_map(|disk| state.switch_of(disk.volume?)));
-            let overruled = switches.into_iter().filter(|(_, switch)| switch.is_leaving());
-            commands.extend(
-                overruled
-                    .map(|(label, leaving)| leaving.enter(label, SwitchPhase::Cancelled))
-                    .chain(switch.clone()),
-            );
-            Ok((plan, commands))
-        })
-        .await
-    }
+/// Begins to promote the selected machines. `switch` is the command of the switch that does it, if one does. Returns
+/// the plan that it has followed.
+///
+/// # Errors
+/// If a disk is missing, unless `is_partial`, or if hosts use a source that would change.
+pub fn promote_selection(
+    draft: &mut dyn Draft,
+    selection: &Selection,
+    is_partial: bool,
+    switch: Option<Command>,
+) -> Result<Plan, Failure> {
+    let (state, now_ms) = (draft.state(), draft.now_ms());
+    let (cleared, mut commands) = clear_selection(&state, selection)?;
+    let plan = plan(&cleared, selection);
+    check(&plan, selection, is_partial)?;
+    let promoted = plan.disks().filter(|disk| is_promoted(disk));
+    let holders =
+        promoted.flat_map(|disk| [disk.volume, disk.point.as_ref().map(|(holder, _)| *holder)]).flatten();
+    let volumes = BTreeSet::from_iter(holders.chain(set_aside(&cleared, &plan, selection).into_keys()));
+    let is_source = |id: &VolumeId| state.replication(*id).is_some_and(|own| own.source().is_some());
+    draft.check_unused(volumes.iter().copied().filter(is_source).collect())?;
+    draft.modify(volumes, |state, records| {
+        commands.extend(begin(&cleared, (&plan, selection), records, now_ms)?);
+        let switches = BTreeMap::from_iter(plan.disks().filter_map(|disk| state.switch_of(disk.volume?)));
+        let overruled = switches.into_iter().filter(|(_, switch)| switch.is_leaving());
+        commands.extend(
+            overruled.map(|(label, leaving)| leaving.enter(label, SwitchPhase::Cancelled)).chain(switch),
+        );
+        Ok((plan, commands))
+    })
 }
 
 fn check(plan: &Plan, selection: &Selection, is_partial: bool) -> Result<(), Failure> {

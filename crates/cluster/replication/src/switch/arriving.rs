@@ -8,6 +8,7 @@ use crate::catalog::{as_deleted, entry_of};
 use crate::grouping::{automatic_number, is_formed, left_alone};
 use crate::records::{Group, by_identity, identity};
 use crate::recovery::failback::{selected, whole_machines};
+use crate::recovery::promotion::promote_selection;
 use crate::recovery::{self, Disk, DiskState, Selection};
 use crate::roles::make_replica;
 use crate::{Failure, Replicator, Site};
@@ -110,7 +111,7 @@ impl<S: Site> Replicator<S> {
         }
         let unprotected =
             |wait: Wait| wait.remedy.because(message!("switch-start-unprotected", reason = wait.reason));
-        self.send_back(&volumes, &own.remote, false).await.map_err(|failure| unprotected(failure.into()))?;
+        self.send_back(&volumes, &own.remote).await.map_err(|failure| unprotected(failure.into()))?;
         let follows_policies = |state: &ControlState| {
             let mut groups = self.site.policy_groups(state);
             groups.retain(|group| group.remote == own.remote && !group.volumes.is_disjoint(&volumes));
@@ -143,12 +144,8 @@ impl<S: Site> Replicator<S> {
         (own.partner, own.disks) = (Some(theirs.id), theirs.disks.keys().copied().collect());
         if theirs.phase == Phase::HandedOver {
             self.site.state(|state| missing(state, label, &own)).map_or(Ok(()), Err)?;
-            self.promote_selection(
-                &selection_of(label, &own),
-                false,
-                Some(own.enter(label, Phase::Promoting)),
-            )
-            .await?;
+            let (selection, enter) = (selection_of(label, &own), own.enter(label, Phase::Promoting));
+            self.perform(|draft| promote_selection(draft, &selection, false, Some(enter.clone()))).await?;
             return Ok(());
         }
         let stopped = self.site.state(|state| {
@@ -160,7 +157,7 @@ impl<S: Site> Replicator<S> {
                 .map(|record| record.name.clone())
         });
         if let Some(volume) = stopped {
-            return Ok(self.accept(&volume, &remote).await?);
+            return Ok(self.perform(|draft| crate::roles::accept(draft, &volume, &remote)).await?);
         }
         let (writable, replaced) =
             self.site.state(|state| giving_way(state, label, &own, &theirs.left_out, self.now_ms()))?;

@@ -23,60 +23,6 @@ use gemel_jobs::{Remedy, Wait};
 use gemel_message::{Message, message};
 
 impl<S: Site> Replicator<S> {
-    /// Chooses the volumes.
-    pub(super) fn plan_leaving(
-        &self,
-        state: &ControlState,
-        selection: &Selection,
-        own: &mut Switch,
-    ) -> Result<Vec<Message>, Failure> {
-        let ((mut moving, staying), label, remote) =
-            (chosen(state, selection)?, selection.label(), own.remote.clone());
-        moving.retain(|id| !state.is_replica(*id));
-        own.volumes = whole_machines(state, selection, &(&moving | &own.volumes));
-        own.volumes = member_ids(state, own);
-        if own.volumes.is_empty() {
-            return Err(FailureKind::NotFound.because(message!("switch-nothing-to-move", label, remote)));
-        }
-        check_group_size(own.volumes.len())?;
-        check_movable(state, own)?;
-        let mut lines = vec![message!(
-            "switch-plan-leaves",
-            count = own.volumes.len(),
-            volumes = names(state, &own.volumes),
-            remote
-        )];
-        let new = Vec::from_iter(own.volumes.iter().filter(|id| state.replication(**id).is_none()));
-        lines.extend((!new.is_empty()).then(|| message!("switch-plan-new", volumes = names(state, new))));
-        lines.extend(
-            (!staying.is_empty()).then(|| message!("switch-plan-stays", volumes = names(state, &staying))),
-        );
-        let others = Vec::from_iter(
-            members(state, own)
-                .into_iter()
-                .filter(|record| !selection.matches(&record.labels))
-                .map(|record| record.id),
-        );
-        lines.extend(
-            (!others.is_empty())
-                .then(|| message!("switch-plan-grouped", label, volumes = names(state, &others))),
-        );
-        // Each platform numbers its own machines, so a machine's label can match on several.
-        let records = members(state, own);
-        let scopes = state.scopes().filter(|scope| records.iter().any(|record| scope.contains(record)));
-        let scopes = Vec::from_iter(scopes);
-        let rivals = scopes
-            .iter()
-            .filter(|one| scopes.iter().any(|other| one.key == other.key && one.value != other.value));
-        let rivals = Vec::from_iter(BTreeSet::from_iter(rivals.map(|scope| scope.label())));
-        lines.extend(
-            (!rivals.is_empty())
-                .then(|| message!("switch-plan-platforms", label, scopes = rivals.join(", "))),
-        );
-        lines.push(if own.is_forced { message!("switch-plan-forced") } else { message!("switch-plan-stop") });
-        Ok(lines)
-    }
-
     pub(super) async fn leave(&self, label: &str, mut own: Switch) -> Result<(), Wait> {
         if own.phase == Phase::HandedOver {
             return self.await_reversal(label, &own).await;
@@ -116,7 +62,7 @@ impl<S: Site> Replicator<S> {
         self.check_consent(label, &own, theirs)?;
         match own.phase {
             Phase::Offered => {
-                self.send_back(&volumes, &own.remote, false).await?;
+                self.send_back(&volumes, &own.remote).await?;
                 self.request_changed(&volumes).await?;
                 self.enter(label, &own, Phase::Sending).await
             }
@@ -350,6 +296,57 @@ fn check_movable(state: &ControlState, own: &Switch) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Chooses the volumes.
+pub(super) fn plan(
+    state: &ControlState,
+    selection: &Selection,
+    own: &mut Switch,
+) -> Result<Vec<Message>, Failure> {
+    let ((mut moving, staying), label, remote) =
+        (chosen(state, selection)?, selection.label(), own.remote.clone());
+    moving.retain(|id| !state.is_replica(*id));
+    own.volumes = whole_machines(state, selection, &(&moving | &own.volumes));
+    own.volumes = member_ids(state, own);
+    if own.volumes.is_empty() {
+        return Err(FailureKind::NotFound.because(message!("switch-nothing-to-move", label, remote)));
+    }
+    check_group_size(own.volumes.len())?;
+    check_movable(state, own)?;
+    let mut lines = vec![message!(
+        "switch-plan-leaves",
+        count = own.volumes.len(),
+        volumes = names(state, &own.volumes),
+        remote
+    )];
+    let new = Vec::from_iter(own.volumes.iter().filter(|id| state.replication(**id).is_none()));
+    lines.extend((!new.is_empty()).then(|| message!("switch-plan-new", volumes = names(state, new))));
+    lines.extend(
+        (!staying.is_empty()).then(|| message!("switch-plan-stays", volumes = names(state, &staying))),
+    );
+    let others = Vec::from_iter(
+        members(state, own)
+            .into_iter()
+            .filter(|record| !selection.matches(&record.labels))
+            .map(|record| record.id),
+    );
+    lines.extend(
+        (!others.is_empty()).then(|| message!("switch-plan-grouped", label, volumes = names(state, &others))),
+    );
+    // Each platform numbers its own machines, so a machine's label can match on several.
+    let records = members(state, own);
+    let scopes = state.scopes().filter(|scope| records.iter().any(|record| scope.contains(record)));
+    let scopes = Vec::from_iter(scopes);
+    let rivals = scopes
+        .iter()
+        .filter(|one| scopes.iter().any(|other| one.key == other.key && one.value != other.value));
+    let rivals = Vec::from_iter(BTreeSet::from_iter(rivals.map(|scope| scope.label())));
+    lines.extend(
+        (!rivals.is_empty()).then(|| message!("switch-plan-platforms", label, scopes = rivals.join(", "))),
+    );
+    lines.push(if own.is_forced { message!("switch-plan-forced") } else { message!("switch-plan-stop") });
+    Ok(lines)
 }
 
 /// A host that has lost its connection logs in again within this time.

@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 
+use crate::Draft;
 use crate::admission::refused;
 use crate::frame::{self, Control, SwitchStatus};
 use crate::pairing::paired;
@@ -68,71 +69,47 @@ pub struct SwitchRequest {
     pub is_forced: bool,
 }
 
+/// Starts this site's half, and describes it. Repeating a request adds the volumes that have got the label since.
+///
+/// # Errors
+/// If the volumes cannot move in this direction, or are part of another switch.
+pub fn start(draft: &mut dyn Draft, request: &SwitchRequest) -> Result<Vec<Message>, Failure> {
+    let state = draft.state();
+    let (label, remote) = (request.selection.label(), request.remote.clone());
+    paired(&state, &remote)?;
+    let known = state.switches().get(&label);
+    let running = known.filter(|switch| switch.is_running() && switch.phase != Phase::Reversing);
+    let mut own = match running {
+        Some(own) if (&own.remote, own.is_leaving()) == (&remote, request.is_leaving) => own.clone(),
+        Some(own) if own.remote != remote || own.phase == Phase::Promoting => {
+            return Err(refused(message!("switch-running", label)));
+        }
+        // After the loss of a site, the way back replaces the switch that was interrupted.
+        _ => {
+            let phase = if request.is_leaving { Phase::Offered } else { Phase::Receiving };
+            let (asked_unix_ms, volumes, is_forced, proven, partner, disks) = Default::default();
+            let (revision, id) =
+                (known.map_or(0, |switch| switch.revision), draft.random("switch", VolumeId(0)));
+            Switch { revision, id, remote, phase, asked_unix_ms, volumes, is_forced, proven, partner, disks }
+        }
+    };
+    (own.asked_unix_ms, own.is_forced) = (draft.now_ms(), own.is_forced || request.is_forced);
+    let mut lines = match own.phase {
+        Phase::Offered | Phase::Sending | Phase::Stopping => {
+            leaving::plan(&state, &request.selection, &mut own)?
+        }
+        Phase::Receiving => arriving::plan(&state, &request.selection, &mut own)?,
+        _ => vec![message!("switch-plan-running", label)],
+    };
+    lines.extend(running.filter(|old| old.id != own.id).map(|_| message!("switch-plan-turns", label)));
+    let mut others = own.volumes.iter().filter_map(|id| state.switch_of(*id));
+    match others.find(|(other, theirs)| **other != label && theirs.phase != Phase::Reversing) {
+        Some((label, _)) => Err(refused(message!("switch-running", label))),
+        None => draft.apply(vec![own.enter(&label, own.phase)]).map(|()| lines),
+    }
+}
+
 impl<S: Site> Replicator<S> {
-    /// The plan of this site's half, and the command that starts it. Repeating a request adds the volumes that have got the label since.
-    ///
-    /// # Errors
-    /// If the volumes cannot move in this direction, or are part of another switch.
-    pub fn plan_switch(&self, request: &SwitchRequest) -> Result<(Vec<Message>, Command), Failure> {
-        self.site.state(|state| {
-            let (label, remote) = (request.selection.label(), request.remote.clone());
-            paired(state, &remote)?;
-            let known = state.switches().get(&label);
-            let running = known.filter(|switch| switch.is_running() && switch.phase != Phase::Reversing);
-            let mut own = match running {
-                Some(own) if (&own.remote, own.is_leaving()) == (&remote, request.is_leaving) => own.clone(),
-                Some(own) if own.remote != remote || own.phase == Phase::Promoting => {
-                    return Err(refused(message!("switch-running", label)));
-                }
-                // After the loss of a site, the way back replaces the switch that was interrupted.
-                _ => {
-                    let phase = if request.is_leaving { Phase::Offered } else { Phase::Receiving };
-                    let (asked_unix_ms, volumes, is_forced, proven, partner, disks) = Default::default();
-                    let (revision, id) = (known.map_or(0, |switch| switch.revision), self.runtime.random());
-                    Switch {
-                        revision,
-                        id,
-                        remote,
-                        phase,
-                        asked_unix_ms,
-                        volumes,
-                        is_forced,
-                        proven,
-                        partner,
-                        disks,
-                    }
-                }
-            };
-            (own.asked_unix_ms, own.is_forced) = (self.now_ms(), own.is_forced || request.is_forced);
-            let mut lines = match own.phase {
-                Phase::Offered | Phase::Sending | Phase::Stopping => {
-                    self.plan_leaving(state, &request.selection, &mut own)?
-                }
-                Phase::Receiving => arriving::plan(state, &request.selection, &mut own)?,
-                _ => vec![message!("switch-plan-running", label)],
-            };
-            lines
-                .extend(running.filter(|old| old.id != own.id).map(|_| message!("switch-plan-turns", label)));
-            let mut others = own.volumes.iter().filter_map(|id| state.switch_of(*id));
-            match others.find(|(other, theirs)| **other != label && theirs.phase != Phase::Reversing) {
-                Some((label, _)) => Err(refused(message!("switch-running", label))),
-                None => Ok((lines, own.enter(&label, own.phase))),
-            }
-        })
-    }
-
-    /// Starts this site's half. Returns its plan.
-    ///
-    /// # Errors
-    /// As [`Self::plan_switch`]. Nothing has changed.
-    pub async fn start_switch(&self, request: &SwitchRequest) -> Result<Vec<Message>, Failure> {
-        self.until_current(async || {
-            let (lines, command) = self.plan_switch(request)?;
-            self.site.apply_batch(vec![command]).await.map(|()| lines)
-        })
-        .await
-    }
-
     /// Takes the steps of switches, until it is dropped.
     pub(crate) async fn run_switches(&self) {
         let switches = Switches(self);

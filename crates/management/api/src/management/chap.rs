@@ -16,16 +16,6 @@ impl Call for messages::SetChapRequest {
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.set_chap(&self.initiator)
     }
-
-    async fn prepare(&self, service: &ManagementService, _: &Caller, _: &mut Input) -> Result<(), Refusal> {
-        service.refresh_hosts().await;
-        Ok(())
-    }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        service.gather_credentials(plan);
-        Ok(())
-    }
 }
 
 impl Call for messages::ListChapRequest {
@@ -51,15 +41,5 @@ impl Call for messages::ClearChapRequest {
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.own_host(self.initiator.strip_prefix(FORMER_PREFIX).unwrap_or(&self.initiator))
-    }
-
-    async fn prepare(&self, service: &ManagementService, _: &Caller, _: &mut Input) -> Result<(), Refusal> {
-        service.refresh_hosts().await;
-        Ok(())
-    }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        service.gather_credentials(plan);
-        Ok(())
     }
 }

@@ -3,7 +3,6 @@
 use super::*;
 use gemel_model::conditions::escalation::escalate;
 use gemel_model::conditions::nodes::{note_differences, note_silence};
-use gemel_peer::authority::Authority;
 
 impl Call for messages::GetStatusRequest {
     const ROUTES: &[Route] =
@@ -128,17 +127,6 @@ impl Call for messages::RemoveMemberRequest {
     fn audit(&self) -> Option<String> {
         audited(format!("cluster remove {}", self.name))
     }
-
-    async fn prepare(
-        &self,
-        service: &ManagementService,
-        _: &Caller,
-        input: &mut Input,
-    ) -> Result<(), Refusal> {
-        input.other_members =
-            service.ask_other(messages::GetClusterRequest {}).await.unwrap_or_default().members;
-        Ok(())
-    }
 }
 
 impl Call for messages::SetMaintenanceRequest {
@@ -148,19 +136,6 @@ impl Call for messages::SetMaintenanceRequest {
 
     fn audit(&self) -> Option<String> {
         audited(format!("node maintenance {} {}", if self.on { "on" } else { "off" }, self.node))
-    }
-
-    async fn prepare(
-        &self,
-        service: &ManagementService,
-        _: &Caller,
-        input: &mut Input,
-    ) -> Result<(), Refusal> {
-        service.refresh_hosts().await;
-        let state = service.control.core.state();
-        let warning = |node: &NodeName| (node.clone(), service.control.hosts.stop_warning(&state, node));
-        input.stop_warnings = state.nodes().map(|(node, _)| warning(node)).collect();
-        Ok(())
     }
 }
 
@@ -177,70 +152,33 @@ impl Call for messages::SetRoomRequest {
 impl Call for messages::ShutdownNodeRequest {
     const ROUTES: &[Route] = &[post("/nodes/{node}/shutdown")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::STOPS_NODE);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("node shutdown {}{}", self.node, forced(self.force)))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let shutdown = async |message: messages::ShutdownNodeRequest| {
-            service.refresh_hosts().await;
-            let last_path_hosts = service.control.operation.own_last_path_hosts();
-            let core = &service.control.core;
-            if !(message.force || message.cluster) {
-                let facts = service.facts().await;
-                let refused = gemel_control::control::Refusal::Impossible;
-                if gemel_jobs::migration::running(&core.state()).next().is_some()
-                    && let Some(reason) = facts.dependence_on(core.node())
-                {
-                    return Err(refused(gemel_message::message!("shutdown-node-needed", reason)));
-                }
-                let stranded = facts.not_taken_over(core.node());
-                if !stranded.is_empty() {
-                    let volumes = gemel_node::volume_names::list(&stranded);
-                    return Err(refused(gemel_message::message!("shutdown-without-successor", volumes)));
-                }
-            }
-            // Nothing may keep a forced stop waiting for the other node's facts.
-            if !(message.force || message.cluster) || gemel_rpc::intent::is_dry_run() {
-                let approval = service.control.operation.approve_shutdown(&message);
-                gemel_rpc::intent::accepting_loss_if(message.force, approval).await?;
-            }
-            service.control.operation.shutdown(&message)?;
-            Ok(messages::ShutdownNodeResponse { last_path_hosts })
-        };
-        let node = service.known(&request.get_ref().node)?;
-        service.route(request, |_| node.clone(), shutdown).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.known(&self.node)
     }
 }
 
 impl Call for messages::ShutdownClusterRequest {
     const ROUTES: &[Route] = &[post("/cluster/shutdown")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster shutdown{}", forced(self.force)))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let force = request.into_inner().force;
-        cluster_stop::run(&service.control, service.others.as_ref(), force, false).await.map(Response::new)
     }
 }
 
 impl Call for messages::StopVolumesRequest {
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited("volumes stopped".to_owned())
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let how_long = Duration::from_millis(request.into_inner().milliseconds);
-        done(service.control.operation.stop_volumes(how_long).await)
     }
 }
 
@@ -258,17 +196,10 @@ impl Call for messages::GetBackupRequest {
 
 impl Call for messages::CreateAdministratorRequest {
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster administrator add {}", self.name))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let made = service.new_administrator(&request.into_inner().name)?;
-        // Nothing is stored, but a dry run must not hand out the key.
-        before_change().await;
-        Ok(Response::new(made))
     }
 }
 
@@ -295,22 +226,12 @@ impl Call for messages::RotateCaRequest {
     fn job(&self) -> Option<(JobKind, &str)> {
         Some((JobKind::Rotation, ""))
     }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        if let Some(pair) = &service.control.config.pair {
-            // One node must be able to open the secrets.
-            Authority::load(&pair.tls_dir, pair.cluster_uuid)
-                .map_err(|error| Refusal::Impossible(error.to_message()))?;
-        }
-        plan.input.config = Some(service.control.config.clone());
-        Ok(())
-    }
 }
 
 impl Call for messages::FormPairRequest {
     const ROUTES: &[Route] = &[post("/cluster/pair")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster pair --peer {} --witness {}", self.peer, self.witness))
@@ -320,23 +241,15 @@ impl Call for messages::FormPairRequest {
     fn job(&self) -> Option<(JobKind, &str)> {
         Some((JobKind::Pairing, ""))
     }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.operation.form_pair(&service.control.config, request.into_inner()).await)
-    }
 }
 
 impl Call for messages::CreateJoinTokenRequest {
     const ROUTES: &[Route] = &[post("/cluster/tokens")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("cluster token {}", self.name))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.new_join_token(request.into_inner()).await.map(Response::new)
     }
 }
 

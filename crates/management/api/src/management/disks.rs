@@ -1,7 +1,6 @@
 //! The calls for disks and pools.
 
 use super::*;
-use gemel_plan::disks::absolute;
 
 impl Call for messages::ListDisksRequest {
     const ROUTES: &[Route] = &[get("/disks").list("disks", &["node", "id", "path"])];
@@ -26,10 +25,6 @@ impl Call for messages::FailDiskRequest {
     async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
         service.node_with_disk(&self.node, &self.disk).await
     }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        service.control.disks.gather(plan).await
-    }
 }
 
 impl Call for messages::ReplaceDiskRequest {
@@ -48,13 +43,6 @@ impl Call for messages::ReplaceDiskRequest {
     async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
         service.node_with_disk(&self.node, &self.disk).await
     }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        if !self.path.is_empty() {
-            service.control.disks.check_not_source(vec![absolute(&self.path)?]).await?;
-        }
-        service.control.disks.gather(plan).await
-    }
 }
 
 impl Call for messages::ChangeSpareRequest {
@@ -69,14 +57,6 @@ impl Call for messages::ChangeSpareRequest {
 
     async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
         service.known(&self.node)
-    }
-
-    async fn gather(&self, service: &ManagementService, _: &mut Plan) -> Result<(), Refusal> {
-        if self.keep {
-            service.control.disks.check_not_source(vec![absolute(&self.path)?]).await
-        } else {
-            Ok(())
-        }
     }
 }
 
@@ -141,7 +121,7 @@ impl Call for messages::ControlScrubRequest {
 impl Call for messages::ExpandPoolRequest {
     const ROUTES: &[Route] = &[post("/pool/expand")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn role(&self, _: &Actor) -> Role {
         if self.force { Role::Administrator } else { Self::ROLE }
@@ -159,11 +139,8 @@ impl Call for messages::ExpandPoolRequest {
         Some((JobKind::Restripe, &self.node))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let other = service.named(&request, &request.get_ref().node).await?;
-        let expand =
-            async |message| service.control.disks.expand_pool(message, service.other_pool().await).await;
-        forward_or(other, request.into_inner(), expand).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.known(&self.node)
     }
 }
 
@@ -202,9 +179,5 @@ impl Call for messages::ShrinkPoolRequest {
 
     async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
         service.known(&self.node)
-    }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        service.control.disks.gather_shrink(plan, &self.disks).await
     }
 }

@@ -21,7 +21,6 @@ use gemel_rpc::error;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::text::{decode, encode};
-use gemel_rpc::time::show_seconds;
 
 impl ManagementService {
     /// A client for `node` if the call has to be forwarded to it. `None` if this node handles the call.
@@ -100,7 +99,7 @@ impl ManagementService {
     }
 
     /// The other node's pool, if that node responds.
-    pub(crate) async fn other_pool(&self) -> Option<messages::Pool> {
+    pub(crate) async fn peer_pool(&self) -> Option<messages::Pool> {
         let other = self.names_of_others().next()?;
         Some(self.ask(&other, messages::GetPoolRequest { node: other.to_string() }).await?.into_inner())
     }
@@ -157,7 +156,10 @@ impl ManagementService {
 
     /// The set-aside snapshots, which exist on one node only, of one volume or of all. Also returns a node that could
     /// not be queried, if any.
-    pub(super) async fn set_aside(&self, volume: &str) -> (Vec<messages::Snapshot>, Option<NodeName>) {
+    pub(super) async fn set_aside_snapshots(
+        &self,
+        volume: &str,
+    ) -> (Vec<messages::Snapshot>, Option<NodeName>) {
         if self.control.snapshots.forced_volumes(volume).is_empty() {
             return (Vec::new(), None);
         }
@@ -174,28 +176,6 @@ impl ManagementService {
             }
         }
         (snapshots, silent)
-    }
-
-    /// Refuses while a node has, or may have, protected set-aside snapshots of a volume that is to be deleted. If the volume
-    /// can be held for them, returns when their protection ends.
-    pub(super) async fn check_set_aside_snapshots(
-        &self,
-        request: &messages::DeleteVolumeRequest,
-    ) -> Result<Option<u64>, Refusal> {
-        let volume = request.name.as_str();
-        let (aside, silent) = self.set_aside(volume).await;
-        if silent.is_none() && self.control.volumes.may_retain(request) {
-            return Ok(aside.iter().filter_map(|snapshot| snapshot.protected_until_ms).max());
-        }
-        let why = match (aside.first(), silent) {
-            (Some(messages::Snapshot { name, only_on, protected_until_ms, .. }), _) => {
-                let until = show_seconds(protected_until_ms.unwrap_or_default());
-                message!("volume-delete-set-aside-snapshot", node = only_on, volume, snapshot = name, until)
-            }
-            (None, Some(node)) => message!("volume-delete-set-aside-unknown", node, volume),
-            (None, None) => return Ok(None),
-        };
-        Err(Refusal::Impossible(why))
     }
 
     /// The recent activity of this node, followed by that of the other node if it responds.

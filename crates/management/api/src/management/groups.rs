@@ -2,13 +2,14 @@
 
 use super::*;
 use crate::calls::effects::{Authority, Labelling};
-use gemel_control::control::groups::clones::Moment;
-use gemel_control::control::groups::names::planned_clones;
+use gemel_cluster::state::ControlState;
+use gemel_plan::groups::names::planned_clones;
+use gemel_plan::groups::{GroupClones, GroupRollback, Moment};
 
 impl Call for messages::RollBackGroupRequest {
     const ROUTES: &[Route] = &[post("/snapshot-groups/rollback")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::RESTORES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let flags =
@@ -25,21 +26,15 @@ impl Call for messages::RollBackGroupRequest {
         Ok((!self.discard && !self.abandon).then_some(Need::Room))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let groups = &service.control.groups;
-        let node = groups.node_for_rollback(request.get_ref());
-        let other = service.forwarding_client(node, is_forwarded(&request)).await?;
-        forward_or(other, request.into_inner(), |message| {
-            groups.roll_back(message, (*service.others).as_ref())
-        })
-        .await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.groups.node_for_rollback(self))
     }
 }
 
 impl Call for messages::CloneGroupRequest {
     const ROUTES: &[Route] = &[post("/snapshot-groups/clone")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let guest = Some(self.proxmox_guest).filter(|guest| *guest > 0).map(|guest| guest.to_string());
@@ -78,25 +73,18 @@ impl Call for messages::CloneGroupRequest {
         answer.volumes.iter_mut().for_each(|volume| tenant.hide_others(volume));
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let core = &service.control.core;
-        core.refresh().await.map_err(status)?;
-        if !is_forwarded(&request) {
-            let (state, authority) =
-                (core.state(), Authority { role: role_of(&request), scope: request.extensions().get() });
-            for clone in planned_clones(&state, request.get_ref()).map_err(status)? {
-                let checked = authority.check(&state, Labelling::New(clone.name.as_str(), &clone.labels));
-                checked.map_err(|reason| error::status(Code::PermissionDenied, reason))?;
-            }
-        }
-        let leader = |message: &Self| {
-            service
-                .control
-                .snapshots
-                .leader_of(&message.volumes)
-                .filter(|_| moment(service, message) == Moment::Now)
-        };
-        service.route(request, leader, |message| clone_here(service, message)).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        let is_now = Moment::of(&service.control.core.state(), self) == Moment::Now;
+        Ok(service.control.snapshots.leader_of(&self.volumes).filter(|_| is_now))
+    }
+
+    fn authorize(&self, state: &ControlState, caller: &Caller) -> Result<(), Refusal> {
+        let authority = Authority { role: caller.role, scope: caller.scope.as_ref() };
+        // The plan reports an invalid request.
+        let mut clones = planned_clones(state, self).into_iter().flatten().filter(|_| !caller.is_forwarded);
+        clones
+            .try_for_each(|clone| authority.check(state, Labelling::New(clone.name.as_str(), &clone.labels)))
+            .map_err(Refusal::Denied)
     }
 }
 
@@ -116,46 +104,32 @@ impl Call for messages::JoinCutRequest {
     }
 }
 
-/// Replicas have no current state, only the recovery points that they show.
-fn moment(service: &ManagementService, request: &messages::CloneGroupRequest) -> Moment {
-    let state = service.control.core.state();
-    let is_replica = |name: &String| {
-        name.parse()
-            .ok()
-            .and_then(|name| state.volume(&name))
-            .is_some_and(|record| state.is_replica(record.id))
-    };
-    match request.at_ms {
-        Some(at_ms) => Moment::At(at_ms),
-        None if request.snapshot.is_empty() && !request.volumes.iter().all(is_replica) => Moment::Now,
-        None => Moment::Named,
+impl Finish<messages::RollBackGroupResponse> for GroupRollback {
+    async fn finish(self, service: &ManagementService) -> Result<messages::RollBackGroupResponse, Status> {
+        service.control.groups.await_rollback(self).await.map_err(status)
     }
 }
 
-async fn clone_here(
-    service: &ManagementService,
-    request: messages::CloneGroupRequest,
-) -> Result<messages::ListVolumesResponse, Refusal> {
-    let control = &service.control;
-    let clones = planned_clones(&control.core.state(), &request)?;
-    let names = Vec::from_iter(clones.iter().map(|clone| clone.name.to_string()));
-    control
-        .groups
-        .clone_all(clones, moment(service, &request), &request.selected_by, (*service.others).clone())
-        .await?;
-    let mut volumes = Vec::new();
-    for name in &names {
-        let volume = control.volumes.volume(name).await?;
-        if volume.mirrored == Some(true) || volume.primary == control.core.node().as_str() {
+impl Finish<messages::ListVolumesResponse> for GroupClones {
+    async fn finish(self, service: &ManagementService) -> Result<messages::ListVolumesResponse, Status> {
+        let (control, node) = (&service.control, service.control.core.node().as_str());
+        let created = control.groups.clone_all(self, (*service.others).clone()).await.map_err(status)?;
+        let volumes = control.volumes.volumes_by_id(&created).await.map_err(status)?;
+        for volume in volumes.iter().filter(|volume| volume.mirrored == Some(true) || volume.primary == node)
+        {
             let usable = control.data_plane.catch_up_with(0, Some(VolumeId(volume.id))).await;
-            usable.map_err(|_| Refusal::Unknown(message!("group-clones-not-online", volume = name)))?;
+            usable.map_err(|_| {
+                status(Refusal::Unknown(message!("group-clones-not-online", volume = volume.name)))
+            })?;
         }
-        volumes.push(control.volumes.volume(name).await?);
+        // The clones exist whatever the answer.
+        let last =
+            volumes.iter().rfind(|volume| volume.mirrored == Some(true)).map(|volume| VolumeId(volume.id));
+        let _ = service.confirm_on_other(last).await;
+        Ok(messages::ListVolumesResponse {
+            volumes: control.volumes.volumes_by_id(&created).await.map_err(status)?,
+        })
     }
-    // The clones exist whatever the answer.
-    let last = volumes.iter().rfind(|volume| volume.mirrored == Some(true)).map(|volume| VolumeId(volume.id));
-    let _ = service.confirm_on_other(last).await;
-    Ok(messages::ListVolumesResponse { volumes })
 }
 
 fn from_other_node<T>(request: Request<T>) -> Result<T, Status> {

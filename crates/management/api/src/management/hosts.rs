@@ -83,11 +83,6 @@ impl Call for messages::ChangeHostRequest {
             answer.initiators.clear();
         }
     }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        service.gather_credentials(plan);
-        Ok(())
-    }
 }
 
 impl Call for messages::RemoveHostRequest {
@@ -102,11 +97,6 @@ impl Call for messages::RemoveHostRequest {
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.own_host(&format!("host:{}", self.name.trim_start_matches("host:")))
     }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        service.gather_credentials(plan);
-        Ok(())
-    }
 }
 
 impl Call for messages::CatchUpRequest {
@@ -115,7 +105,14 @@ impl Call for messages::CatchUpRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { applied_index, volume_id } = request.into_inner();
         let volume = (volume_id > 0).then_some(VolumeId(volume_id));
-        done(service.control.data_plane.catch_up_with(applied_index, volume).await)
+        answer(
+            service
+                .control
+                .data_plane
+                .catch_up_with(applied_index, volume)
+                .await
+                .map(|()| Default::default()),
+        )
     }
 }
 
@@ -205,11 +202,6 @@ impl Call for messages::ClearReservationsRequest {
     async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
         Ok(service.control.core.primary_of(&self.volume))
     }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        plan.input.report = service.control.data_plane.report_in_time().await?;
-        Ok(())
-    }
 }
 
 impl Call for messages::AllowAccessRequest {
@@ -235,14 +227,6 @@ impl Call for messages::AllowAccessRequest {
     // Only a volume's primary can clone its snapshots.
     async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
         Ok(self.volume.split_once('@').and_then(|(volume, _)| service.control.core.primary_of(volume)))
-    }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        let Some((volume, snapshot)) = self.volume.split_once('@') else { return Ok(()) };
-        match access::export_of(&plan.state(), plan.volume(volume)?.id, snapshot) {
-            Some(_) => Ok(()),
-            None => service.control.commits.find_snapshot(plan, volume, snapshot).await,
-        }
     }
 }
 
@@ -336,11 +320,6 @@ impl Call for messages::ChangeHostGroupRequest {
             answer.initiators.clear();
         }
     }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        service.gather_credentials(plan);
-        Ok(())
-    }
 }
 
 impl Call for messages::RemoveHostGroupRequest {
@@ -354,11 +333,6 @@ impl Call for messages::RemoveHostGroupRequest {
 
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         tenant.own_host(&format!("group:{}", self.name))
-    }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        service.gather_credentials(plan);
-        Ok(())
     }
 }
 
@@ -385,12 +359,6 @@ impl ManagementService {
                 .await;
         };
         futures::future::join(sessions, keys).await;
-    }
-
-    /// What a plan needs that may give connected initiators other credentials.
-    pub(super) fn gather_credentials(&self, plan: &mut Plan) {
-        self.control.commits.open_secrets(plan);
-        plan.input.sessions = self.control.hosts.sessions_by_node();
     }
 
     pub(super) async fn refresh_hosts(&self) {

@@ -16,7 +16,7 @@ impl Call for messages::ListNoticesRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let mut notices = service.control.monitor.notices();
         if !is_forwarded(&request) {
-            let (theirs, pool) = tokio::join!(service.ask_other(Self {}), service.other_pool());
+            let (theirs, pool) = tokio::join!(service.ask_other(Self {}), service.peer_pool());
             notices.extend(
                 theirs.unwrap_or_default().notices.into_iter().filter(|notice| !notice.node.is_empty()),
             );

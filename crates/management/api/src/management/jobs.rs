@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use super::*;
 use gemel_jobs::{Action, parse_name};
+use gemel_plan::jobs::{ChangedJob, Rest, action_of};
 
 impl Call for messages::ListJobsRequest {
     const ROUTES: &[Route] = &[get("/jobs").list("jobs", &["name"])];
@@ -54,7 +55,7 @@ impl Call for messages::GetJobRequest {
 impl Call for messages::ControlJobRequest {
     const ROUTES: &[Route] = &[post("/jobs/{name}/control")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::to(&[Effect::Protection]));
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     /// Whoever may start a job may control it.
     fn role(&self, _: &Actor) -> Role {
@@ -69,62 +70,42 @@ impl Call for messages::ControlJobRequest {
         audited(format!("job {} {}{limit}", self.action, self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let (control, limit) = (&service.control, request.get_ref().limit_bytes_per_second);
-        let (action, paused) = match (request.get_ref().action.as_str(), limit) {
-            ("pause", None) => (Action::Pause, Some(true)),
-            ("resume", None) => (Action::Pause, Some(false)),
-            ("limit", Some(_)) => (Action::Limit, None),
-            ("cancel", None) => (Action::Cancel, None),
-            _ => return Err(error::status(Code::InvalidArgument, message!("job-action-invalid"))),
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        let (action, _) = action_of(self).map_err(status)?;
+        let listed = service.job(&self.name).await?;
+        match (parsed(&self.name)?, action) {
+            ((JobKind::Migration, volume), Action::Cancel) => {
+                Ok(super::migrations::migrating_node(service, volume))
+            }
+            ((JobKind::Verification, volume), Action::Cancel) => {
+                service.control.verifications.coordinator_of(volume).map(Some).map_err(status)
+            }
+            _ => service.known(&listed.node),
+        }
+    }
+}
+
+impl Finish<messages::Job> for ChangedJob {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Job, Status> {
+        let (Self { job, is_cancelled, rest }, control) = (self, &service.control);
+        match rest {
+            Some(Rest::WakeReplication) => service.replication.wake().await.map_err(status)?,
+            Some(Rest::FreeSpace) => control.volumes.free_purged().await.map_err(status)?,
+            Some(Rest::Verify(verify)) => control.verifications.control(&verify).await,
+            Some(Rest::UndoPairing) => control.operation.undo_pairing(),
+            Some(Rest::CancelImport(volume)) => control.imports.cancel(volume).await.map_err(status)?,
+            None => {}
+        }
+        // A node that restarts may no longer answer.
+        let now = if job.id.kind == JobKind::Pairing {
+            None
+        } else {
+            control.jobs.follow(&job).await.map_err(status)?
         };
-        let listed = service.job(&request.get_ref().name).await?;
-        if let Some(other) = service.named(&request, &listed.node).await? {
-            return request.into_inner().forward(other).await;
-        }
-        let job = control.jobs.check(&listed.name, action).await.map_err(status)?;
-        let name = job.subject.clone();
-        match (job.id.kind, action) {
-            (JobKind::Replication, _) => {
-                service
-                    .inner(messages::SetReplicationRequest { volume: name, paused, ..Default::default() })
-                    .await?
-            }
-            (JobKind::Resync, _) => {
-                service
-                    .inner(messages::ChangeSettingsRequest {
-                        resync_limit_bytes_per_second: limit,
-                        ..Default::default()
-                    })
-                    .await?
-            }
-            (_, Action::Pause | Action::Limit) => {
-                control.jobs.set_pace(&job, paused, limit).await.map_err(status)?
-            }
-            (JobKind::Migration, _) => {
-                service
-                    .inner(messages::MigrateVolumeRequest { name, abandon: true, ..Default::default() })
-                    .await?
-            }
-            (JobKind::Detach, _) => {
-                service.inner(messages::DetachCloneRequest { name, cancel: true }).await?
-            }
-            (JobKind::Verification, _) => {
-                service.inner(messages::VerifyVolumeRequest { name, cancel: true, background: false }).await?
-            }
-            (JobKind::Pairing, _) => control.operation.undo_pairing(&control.config).await.map_err(status)?,
-            _ => control.jobs.cancel(&job).await.map_err(status)?,
-        }
-        Ok(Response::new(match action {
-            Action::Cancel => control.jobs.named(job.id.kind, &job.subject, "cancelled", &Message::default()),
-            _ => control
-                .jobs
-                .list(Some((job.id.kind, &job.subject)))
-                .await
-                .map_err(status)?
-                .pop()
-                .unwrap_or(listed),
-        }))
+        let state = if is_cancelled { "cancelled" } else { "done" };
+        Ok(now
+            .filter(|_| !is_cancelled)
+            .unwrap_or_else(|| control.jobs.named(job.id.kind, &job.subject, state, &Message::default())))
     }
 }
 
@@ -143,11 +124,6 @@ impl ManagementService {
             ..self.control.jobs.named(kind, subject, "waiting", &message!("job-node-silent", node))
         });
         listed.jobs.pop().or(unknown).ok_or_else(|| not_found(name))
-    }
-
-    /// Makes another call as a part of this one.
-    async fn inner<C: Call>(&self, request: C) -> Result<(), Status> {
-        Box::pin(C::run(self, Request::new(request))).await.map(drop)
     }
 
     /// Looks the running jobs up in the audit entries of both nodes.

@@ -1,13 +1,14 @@
 //! The calls that take over foreign disks, and that turn a volume's mirror on or off.
 
+use super::planning::{At, repeated};
 use super::*;
-use gemel_control::control::OtherCopy;
+use gemel_cluster::state::volume::Redundancy;
 use gemel_rpc::text::plan;
 
 impl Call for messages::MigrateVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/migrate")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
+    const PLAN: Option<Carrier<Self>> = Some(migrate);
 
     /// A dry run also connects to the source.
     fn audit(&self) -> Option<String> {
@@ -34,107 +35,56 @@ impl Call for messages::MigrateVolumeRequest {
         (!self.source.is_empty() && !self.dry_run).then_some((JobKind::Migration, &self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let (control, was_forwarded, mut request) =
-            (&service.control, is_forwarded(&request), request.into_inner());
-        if request.dry_run
-            && let Some(lines) = control.migrations.list_disks(&request).await.map_err(status)?
-        {
-            return Ok(Response::new(plan(lines, false)));
-        }
-        if request.finish || request.abandon {
-            return service.end_migration(request, was_forwarded).await;
-        }
-        let node = control
-            .core
-            .primary_of(&request.name)
-            .or_else(|| request.primary.parse().ok().filter(|_| request.local));
-        let is_local = control.core.look(|state| {
-            let record = request.name.parse().ok().and_then(|name| state.volume(&name));
-            record.map_or(request.local, |record| {
-                record.redundancy == gemel_cluster::state::volume::Redundancy::Local
-            })
-        });
-        let is_unreachable =
-            |refusal: &Status| !is_local && error::code(refusal) == "migration-source-unusable";
-        let mut untried = service.reachable_others().next();
-        if let Some(other) = service.forwarding_client(node, was_forwarded).await? {
-            match request.clone().forward(other).await {
-                Err(refusal) if is_unreachable(&refusal) => untried = None,
-                answered => return answered,
-            }
-        }
-        let mut planned = match (control.migrations.plan(&request).await.map_err(status), untried) {
-            (Err(refusal), Some(other)) if is_unreachable(&refusal) && !was_forwarded => {
-                return match service.send(&other, request).await {
-                    Err(theirs) if is_unreachable(&theirs) => Err(refusal),
-                    answered => answered?.ok_or(refusal),
-                };
-            }
-            (planned, _) => planned?,
-        };
-        let mut theirs = Vec::new();
-        match service.names_of_others().next().filter(|_| planned.is_mirrored) {
-            Some(node) if !control.core.is_reachable(&node) => {
-                planned.lines.push(message!("migration-plan-node-down", node))
-            }
-            Some(node) => match service
-                .send(&node, messages::CheckSourceRequest { settings: planned.encoded_settings() })
-                .await
-            {
-                Err(refusal) if is_unreachable(&refusal) => {
-                    if request.primary.is_empty() {
-                        request.primary = control.core.node().to_string();
-                        planned = control.migrations.plan(&request).await.map_err(status)?;
-                    }
-                    planned.lines.push(message!(
-                        "migration-plan-relayed",
-                        reason = error::message(&refusal),
-                        node = control.core.node()
-                    ));
-                }
-                checked => theirs = checked?.map(|answer| answer.into_inner().lines).unwrap_or_default(),
-            },
-            None => {}
-        }
-        if !request.dry_run {
-            control.migrations.start(&planned).await.map_err(status)?;
-            service.when_usable(answer(control.volumes.volume(&request.name).await)?).await?;
-        }
-        let mut answer = plan(planned.lines, !request.dry_run);
-        answer.lines.extend(theirs);
-        Ok(Response::new(answer))
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(match self.finish || self.abandon {
+            true => migrating_node(service, &self.name),
+            false => service
+                .control
+                .core
+                .primary_of(&self.name)
+                .or_else(|| self.primary.parse().ok().filter(|_| self.local)),
+        })
     }
 }
 
-impl ManagementService {
-    /// Finishes or abandons a migration, on the node that serves its volume.
-    async fn end_migration(
-        &self,
-        request: messages::MigrateVolumeRequest,
-        was_forwarded: bool,
-    ) -> Answer<messages::Plan> {
-        let state = self.control.core.state();
-        let found =
-            gemel_jobs::migration::running(&state).find(|(record, _)| record.name.as_str() == request.name);
-        if let Some(other) =
-            self.forwarding_client(found.map(|(record, _)| record.primary.clone()), was_forwarded).await?
-        {
-            return request.forward(other).await;
+/// If the source of a mirrored volume cannot be reached from one node, the other one plans the migration.
+fn migrate(
+    service: &ManagementService,
+    request: Request<messages::MigrateVolumeRequest>,
+) -> BoxFuture<'_, Answer<messages::Plan>> {
+    Box::pin(async move {
+        let (state, wanted, own) =
+            (service.control.core.state(), request.get_ref(), service.control.core.node());
+        let record = wanted.name.parse().ok().and_then(|name| state.volume(&name));
+        let is_local = record.map_or(wanted.local, |record| record.redundancy == Redundancy::Local);
+        let second = match record.is_some_and(|record| record.primary != *own) {
+            true => Some(own.clone()),
+            false => service.reachable_others().next(),
+        };
+        let mut again = repeated(&request, wanted.clone());
+        let second = second.filter(|_| !is_local && !is_forwarded(&request));
+        match (carry_out(service, request).await, second) {
+            (Err(refusal), Some(node)) if is_source_unreachable(&refusal) => {
+                again.extensions_mut().insert(At(node));
+                carry_out(service, again)
+                    .await
+                    .map_err(|theirs| if is_source_unreachable(&theirs) { refusal } else { theirs })
+            }
+            (answered, _) => answered,
         }
-        if request.abandon {
-            self.check_unused(&request.name).await?;
-        }
-        let lines = self.control.migrations.end(&request).await.map_err(status)?;
-        if request.abandon && !request.dry_run {
-            self.delete_volume(Request::new(messages::DeleteVolumeRequest {
-                name: request.name,
-                ..Default::default()
-            }))
-            .await?;
-        }
-        Ok(Response::new(plan(lines, !request.dry_run)))
-    }
+    })
+}
+
+pub(super) fn is_source_unreachable(refusal: &Status) -> bool {
+    error::code(refusal) == "migration-source-unusable"
+}
+
+/// The primary of a volume that is being migrated, and may be deleted.
+pub(super) fn migrating_node(service: &ManagementService, volume: &str) -> Option<NodeName> {
+    let state = service.control.core.state();
+    gemel_jobs::migration::running(&state)
+        .find(|(record, _)| record.name.as_str() == volume)
+        .map(|(record, _)| record.primary.clone())
 }
 
 impl Call for messages::GetSourceDataRequest {
@@ -189,7 +139,7 @@ impl Call for messages::ListMigrationsRequest {
 impl Call for messages::SetMirrorRequest {
     const ROUTES: &[Route] = &[put("/volumes/{name}/mirror")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::to(&[Effect::Mirror]));
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn role(&self, _: &Actor) -> Role {
         if self.mirrored == Some(false) { Role::Administrator } else { Self::ROLE }
@@ -200,18 +150,7 @@ impl Call for messages::SetMirrorRequest {
         audited(format!("volume set {} --mirror {setting}", self.name)).filter(|_| !self.dry_run)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let set = async |message: Self| {
-            let migrated = match service.control.volumes.migrated_from_bad_source(&message.name) {
-                Some(name) => service.ask_other(messages::GetVerificationRequest { name }).await,
-                None => None,
-            };
-            service
-                .control
-                .volumes
-                .set_mirror(message, OtherCopy { pool: service.other_pool().await, migrated })
-                .await
-        };
-        service.route(request, |message| service.control.core.primary_of(&message.name), set).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.core.primary_of(&self.name))
     }
 }

@@ -3,8 +3,6 @@
 use futures::FutureExt;
 
 use super::*;
-use gemel_control::accounts::{key::Key, password};
-use gemel_control::control::random_failed;
 
 impl Call for messages::SetAlertRequest {
     const ROUTES: &[Route] =
@@ -32,11 +30,6 @@ impl Call for messages::SetAlertRequest {
 
     fn audit(&self) -> Option<String> {
         audited(format!("alert add {}", self.alert.as_ref().map_or("", |alert| alert.name.as_str())))
-    }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        service.control.commits.open_secrets(plan);
-        Ok(())
     }
 }
 
@@ -69,24 +62,24 @@ impl Call for messages::ListAlertsRequest {
     }
 }
 
-impl Call for messages::TestAlertsRequest {
-    const ROUTES: &[Route] = &[post("/alerts/test")];
-    const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
-
-    fn audit(&self) -> Option<String> {
-        audited(format!("alert test {}", self.name))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let mut tests = service.alerts.test(&request.get_ref().name).await.map_err(status)?;
+/// Tests from this node, and then from the other one.
+fn test_on_both(
+    service: &ManagementService,
+    request: Request<messages::TestAlertsRequest>,
+) -> BoxFuture<'_, Answer<messages::TestAlertsResponse>> {
+    Box::pin(async move {
+        let was_forwarded = is_forwarded(&request);
+        let mut tests = carry_out(service, request).await?.into_inner().tests;
         // Each node has its own route to a recipient, and it is the other one that reports the loss of this one.
-        let other = service.reachable_others().next().filter(|_| !is_forwarded(&request));
+        let other = service.reachable_others().next().filter(|_| !was_forwarded);
         if let Some(node) = other {
             // It may not know a new recipient yet. If it does not answer, its tests say so.
             let _ = service.confirm_on_other(None).await;
             for test in tests.iter_mut().filter(|test| test.error.is_empty()) {
-                let problem = match service.send(&node, Self { name: test.name.clone() }).await {
+                let problem = match service
+                    .send(&node, messages::TestAlertsRequest { name: test.name.clone() })
+                    .await
+                {
                     Ok(theirs) => {
                         let theirs =
                             theirs.and_then(|theirs| theirs.into_inner().tests.pop()).unwrap_or_default();
@@ -100,7 +93,23 @@ impl Call for messages::TestAlertsRequest {
                 }
             }
         }
-        answer(Ok(messages::TestAlertsResponse { tests }))
+        Ok(Response::new(messages::TestAlertsResponse { tests }))
+    })
+}
+
+impl Finish<messages::TestAlertsResponse> for gemel_plan::nodes::Checked<messages::TestAlertsRequest> {
+    async fn finish(self, service: &ManagementService) -> Result<messages::TestAlertsResponse, Status> {
+        Ok(messages::TestAlertsResponse { tests: service.alerts.test(&self.0.name).await })
+    }
+}
+
+impl Call for messages::TestAlertsRequest {
+    const ROUTES: &[Route] = &[post("/alerts/test")];
+    const ROLE: Role = Role::Operator;
+    const PLAN: Option<Carrier<Self>> = Some(test_on_both);
+
+    fn audit(&self) -> Option<String> {
+        audited(format!("alert test {}", self.name))
     }
 }
 
@@ -138,10 +147,6 @@ impl Call for messages::AddUserRequest {
     fn audit(&self) -> Option<String> {
         audited(format!("user add {} --role {}", self.name, self.role))
     }
-
-    async fn prepare(&self, _: &ManagementService, _: &Caller, input: &mut Input) -> Result<(), Refusal> {
-        gather_password(input, &self.password).await
-    }
 }
 
 impl Call for messages::RemoveUserRequest {
@@ -172,10 +177,6 @@ impl Call for messages::SetPasswordRequest {
     fn audit(&self) -> Option<String> {
         let link = if self.password.is_empty() { " --link" } else { "" };
         audited(format!("user password {}{link}", self.name))
-    }
-
-    async fn prepare(&self, _: &ManagementService, _: &Caller, input: &mut Input) -> Result<(), Refusal> {
-        gather_password(input, &self.password).await
     }
 }
 
@@ -208,16 +209,6 @@ impl Call for messages::CreateApiTokenRequest {
             option("scope", &self.scope)
         ))
     }
-
-    async fn prepare(
-        &self,
-        service: &ManagementService,
-        caller: &Caller,
-        input: &mut Input,
-    ) -> Result<(), Refusal> {
-        service.control.users.count_token_change(&self.user.parse()?, caller.role)?;
-        gather_key(input)
-    }
 }
 
 impl Call for messages::RemoveApiTokenRequest {
@@ -232,34 +223,11 @@ impl Call for messages::RemoveApiTokenRequest {
     fn audit(&self) -> Option<String> {
         audited(format!("user token remove {} {}", self.user, self.name))
     }
-
-    async fn prepare(
-        &self,
-        service: &ManagementService,
-        caller: &Caller,
-        _: &mut Input,
-    ) -> Result<(), Refusal> {
-        service.control.users.count_token_change(&self.user.parse()?, caller.role)
-    }
 }
 
 /// Any console user may create and remove their own API tokens. A token does not grant that right.
 fn own(user: &str, actor: &Actor) -> Role {
     if user == actor.name && actor.way == CallSource::Console { Role::Viewer } else { Role::Administrator }
-}
-
-/// The hash of a password, or the key of a link if there is none.
-async fn gather_password(input: &mut Input, password: &str) -> Result<(), Refusal> {
-    if password.is_empty() {
-        return gather_key(input);
-    }
-    input.password = Some(password::hash(password).await?);
-    Ok(())
-}
-
-fn gather_key(input: &mut Input) -> Result<(), Refusal> {
-    input.key = Some(Key::random().map_err(random_failed)?);
-    Ok(())
 }
 
 #[cfg(test)]

@@ -6,17 +6,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::*;
-use gemel_cluster::name::{HostGroupName, HostName};
 use gemel_cluster::state::Command;
 use gemel_cluster::state::scope::{Scope, ScopeCommand};
-use gemel_control::control::{Review, gate};
-use gemel_plan::cluster::{Maintenance, Votes};
-use gemel_plan::disks::{ChangedDisk, ChangedPool};
-use gemel_plan::hosts::reservations::Clearing;
-use gemel_plan::hosts::{access, names};
-use gemel_plan::volumes::placement::Move;
-use gemel_plan::volumes::{NewVolume, Purged};
-use gemel_plan::{Planner, users};
+use gemel_control::control::{Review, Terms};
+use gemel_plan::Planner;
+use gemel_plan::questions::SiteQuestion;
 use gemel_rpc::intent;
 
 /// An extension of a request that a caller has made, as opposed to a step of another call.
@@ -27,9 +21,18 @@ pub(crate) struct Direct;
 #[derive(Clone)]
 pub(crate) struct NewEntry(pub gemel_cluster::state::access::AllowedInitiator);
 
+/// An extension of a request that this node has to plan, in place of [`Call::node`].
+#[derive(Clone)]
+pub(super) struct At(pub NodeName);
+
 /// The outcome of a plan, which becomes the response `R` after the commit.
-pub(crate) trait Finish<R>: Send {
+pub(crate) trait Finish<R>: Send + Sized {
     fn finish(self, service: &ManagementService) -> impl Future<Output = Result<R, Status>> + Send;
+
+    /// The response to a request whose own `dry_run` field is set, unless that is a [`messages::Plan`].
+    fn preview(self) -> Option<R> {
+        None
+    }
 }
 
 pub(super) fn carry_out<C>(
@@ -47,8 +50,11 @@ where
         let new_entry = request.extensions().get::<NewEntry>().cloned().zip(caller.scope.as_ref());
         let own = new_entry.map(|(NewEntry(entry), scope)| ScopeCommand::Own { entry, label: scope.label() });
         let here = |message: C| run_here(service, message, &caller, own.clone(), is_direct);
-        let message = request.get_ref().clone();
-        service.route_answer(request, || message.node(service), here).await
+        let (message, at) = (request.get_ref().clone(), request.extensions().get::<At>().cloned());
+        let node = || async {
+            if let Some(At(node)) = &at { Ok(Some(node.clone())) } else { message.node(service).await }
+        };
+        service.route_answer(request, node, here).await
     })
 }
 
@@ -62,46 +68,61 @@ async fn run_here<C>(
 where
     C: Call<Response: Default> + Planner<Outcome: Finish<C::Response>>,
 {
-    // Such a request is answered with its plan.
-    let is_own_dry_run = intent::dry_run_field(&mut request).is_some_and(|field| *field);
-    let is_dry_run = is_own_dry_run || intent::is_dry_run();
-    let mut input = Input::default();
-    request.prepare(service, caller, &mut input).await.map_err(status)?;
-    let (purpose, request, own, input) = (<C as Planner>::PURPOSE, &request, &own, &input);
-    let facts = || service.facts().boxed();
-    let review = (is_direct || is_own_dry_run).then_some(Review { purpose, is_dry_run, facts: &facts });
-    let attempt = |mut plan: Plan| async move {
-        plan.input = Input { quorum: plan.input.quorum.take(), ..input.clone() };
-        let outcome = gate::aside(request.gather(service, &mut plan)).await.and_then(|()| {
-            request.authorize(&plan.state(), caller)?;
-            own.clone().map(|own| plan.apply(Command::Scopes(own))).transpose()?;
-            request.plan(&mut plan)
-        });
-        (plan, outcome)
+    let act = request.audit().unwrap_or_default();
+    let own_dry_run = intent::dry_run_field(&mut request).map(|field| {
+        *field |= intent::is_dry_run();
+        *field
+    });
+    let is_dry_run = own_dry_run.unwrap_or_else(intent::is_dry_run);
+    let planner = |plan: &mut Plan| {
+        plan.purpose = C::PURPOSE;
+        if C::READS_SECRETS {
+            service.control.commits.open_secrets(plan);
+        }
+        request.authorize(&plan.state(), caller)?;
+        own.clone().map(|own| plan.apply(Command::Scopes(own))).transpose()?;
+        request.plan(plan)
     };
-    let (plan, outcome) = match service.control.commits.run(caller, review.as_ref(), attempt).await {
+    let (facts, site) = (|| service.facts().boxed(), |question: SiteQuestion| question.put_to(service));
+    let claims = if is_dry_run { intent::claims() } else { Vec::new() };
+    let review = (is_direct || is_dry_run).then_some(Review { is_dry_run, claims, facts: &facts });
+    let terms = Terms { caller, is_ordered: C::IS_ORDERED, site: Some(&site), review };
+    // What the node does for the plan's questions is no part of the call.
+    let (plan, outcome) = match intent::aside(service.control.commits.run(&terms, planner)).await {
         // It may repeat a removal that was not confirmed.
         Err(refusal @ Refusal::NotFound(_)) if C::CHANGES_ACCESS && !is_dry_run => {
             return service.confirm_access().await.and(Err(status(refusal)));
         }
         committed => committed.map_err(status)?,
     };
-    if intent::is_dry_run() {
-        let act = request.audit().unwrap_or_default();
-        return intent::end_with(messages::Impact { act, ..plan.impact(purpose) }).await;
-    }
-    if C::CHANGES_ACCESS {
-        service.confirm_access().await?;
-    }
-    let mut response =
-        Response::new(if is_dry_run { C::Response::default() } else { outcome.finish(service).await? });
-    if let Some(description) = (response.get_mut() as &mut dyn Any).downcast_mut() {
-        *description = plan.description(purpose, is_dry_run);
+    let shortfall = plan.shortfall.clone().map_or(Ok(()), |refusal| Err(status(refusal)));
+    let mut response = Response::new(if is_dry_run {
+        shortfall?;
+        if intent::is_dry_run() {
+            return intent::end_with(messages::Impact { act, ..plan.impact() }).await;
+        }
+        outcome.preview().unwrap_or_default()
+    } else {
+        if C::CHANGES_ACCESS {
+            service.confirm_access().await?;
+        }
+        outcome.finish(service).boxed().await.and_then(|response| shortfall.map(|()| response))?
+    });
+    match (response.get_mut() as &mut dyn Any).downcast_mut() {
+        Some(description) => *description = plan.description(is_dry_run),
+        None if is_dry_run => gemel_rpc::warnings::attach(&mut response, plan.warnings()),
+        None => {}
     }
     if !is_dry_run {
-        gemel_rpc::warnings::attach(&mut response, plan.warnings(purpose));
+        let later = C::later_warnings(service, response.get_ref()).await;
+        gemel_rpc::warnings::attach(&mut response, [plan.warnings(), later].concat());
     }
     Ok(response)
+}
+
+/// A copy of a request with another message, or for another attempt.
+pub(super) fn repeated<C>(request: &Request<C>, message: C) -> Request<C> {
+    Request::from_parts(request.metadata().clone(), request.extensions().clone(), message)
 }
 
 fn caller_of<T>(request: &Request<T>) -> Caller {
@@ -109,146 +130,25 @@ fn caller_of<T>(request: &Request<T>) -> Caller {
     Caller {
         role: role_of(request),
         scope: request.extensions().get::<Scope>().cloned().or_else(|| forwarded_scope(request)),
+        is_forwarded: is_forwarded(request),
         needs_user: matches!(way, Some(CallSource::Console | CallSource::Script)),
         accepts_loss: intent::current().is_none_or(|intent| intent.accepts_loss),
     }
 }
 
 impl ManagementService {
+    /// Plans and commits what this node does by itself.
+    pub(super) async fn act<T: Send>(
+        &self,
+        planner: impl Fn(&mut Plan) -> Result<T, Refusal> + Sync,
+    ) -> Result<T, Refusal> {
+        let site = |question: SiteQuestion| question.put_to(self);
+        Ok(self.control.commits.run(&Terms { site: Some(&site), ..Terms::NODE }, planner).await?.1)
+    }
+
     /// Waits until the access rules are in force on both nodes.
     async fn confirm_access(&self) -> Result<(), Status> {
         self.control.data_plane.catch_up().await.map_err(status)?;
         self.confirm_on_other(None).await
-    }
-}
-
-/// A response that the plan has made itself.
-impl<R: serde::Serialize + Send> Finish<R> for R {
-    async fn finish(self, _: &ManagementService) -> Result<R, Status> {
-        Ok(self)
-    }
-}
-
-impl Finish<messages::Volume> for VolumeId {
-    async fn finish(self, service: &ManagementService) -> Result<messages::Volume, Status> {
-        service.control.data_plane.catch_up().await.map_err(status)?;
-        service.control.volumes.volume_by_id(self).await.map_err(status)
-    }
-}
-
-impl Finish<messages::Volume> for NewVolume {
-    async fn finish(self, service: &ManagementService) -> Result<messages::Volume, Status> {
-        if self.is_created {
-            service.control.volumes.serve(self.id).await.map_err(status)?;
-        }
-        let created = Response::new(Finish::<messages::Volume>::finish(self.id, service).await?);
-        Ok(service.when_usable(created).await?.into_inner())
-    }
-}
-
-impl Finish<messages::Volume> for Move {
-    async fn finish(self, service: &ManagementService) -> Result<messages::Volume, Status> {
-        let reason = gemel_node::engine::moved_by_administrator();
-        service.control.volumes.hand_over(&self, reason).await.map_err(status)?;
-        service.control.volumes.volume_by_id(self.volume).await.map_err(status)
-    }
-}
-
-impl Finish<messages::UserAccess> for users::Access {
-    async fn finish(self, service: &ManagementService) -> Result<messages::UserAccess, Status> {
-        Ok(messages::UserAccess { consoles: service.consoles.clone(), ..self.0 })
-    }
-}
-
-impl Finish<messages::NamedHost> for HostName {
-    async fn finish(self, service: &ManagementService) -> Result<messages::NamedHost, Status> {
-        names::named_host(&service.control.core.state(), &self).map_err(status)
-    }
-}
-
-impl Finish<messages::HostGroup> for HostGroupName {
-    async fn finish(self, service: &ManagementService) -> Result<messages::HostGroup, Status> {
-        names::host_group(&service.control.core.state(), self).map_err(status)
-    }
-}
-
-impl Finish<messages::AllowAccessResponse> for access::Allowed {
-    async fn finish(self, service: &ManagementService) -> Result<messages::AllowAccessResponse, Status> {
-        if let Some(id) = self.export {
-            NewVolume { id, is_created: true }.finish(service).await?;
-        }
-        self.response(&service.control.core.state()).map_err(status)
-    }
-}
-
-impl Finish<messages::DenyAccessResponse> for access::Denied {
-    async fn finish(self, service: &ManagementService) -> Result<messages::DenyAccessResponse, Status> {
-        if access::is_unused_export(&service.control.core.state(), &self.volume) {
-            let name = self.volume.to_string();
-            let delete =
-                messages::DeleteVolumeRequest { name, force: true, purge: true, ..Default::default() };
-            service.delete_volume(Request::new(delete)).await?;
-        }
-        Ok(self.response)
-    }
-}
-
-impl Finish<messages::ClearReservationsResponse> for Clearing {
-    async fn finish(
-        self,
-        service: &ManagementService,
-    ) -> Result<messages::ClearReservationsResponse, Status> {
-        if let Some((id, volume)) = self.0 {
-            service.control.hosts.clear_reservations(id, volume).await.map_err(status)?;
-        }
-        Ok(messages::ClearReservationsResponse {})
-    }
-}
-
-impl Finish<messages::PurgeVolumeResponse> for Purged {
-    async fn finish(self, service: &ManagementService) -> Result<messages::PurgeVolumeResponse, Status> {
-        service.control.volumes.free_purged().await.map_err(status)?;
-        Ok(messages::PurgeVolumeResponse {})
-    }
-}
-
-impl Finish<messages::Disk> for ChangedDisk {
-    async fn finish(self, service: &ManagementService) -> Result<messages::Disk, Status> {
-        service.control.disks.changed_disk(self).await.map_err(status)
-    }
-}
-
-impl Finish<messages::Pool> for ChangedPool {
-    async fn finish(self, service: &ManagementService) -> Result<messages::Pool, Status> {
-        service.control.disks.pool().await.map_err(status)
-    }
-}
-
-impl Finish<messages::Scrub> for ChangedPool {
-    async fn finish(self, service: &ManagementService) -> Result<messages::Scrub, Status> {
-        Ok(service.control.disks.pool().await.map_err(status)?.scrub.unwrap_or_default())
-    }
-}
-
-impl Finish<messages::Cluster> for Votes {
-    async fn finish(self, service: &ManagementService) -> Result<messages::Cluster, Status> {
-        service.control.members.change_votes(self).await.map_err(status)?;
-        Ok(service.control.members.cluster())
-    }
-}
-
-impl Finish<messages::Node> for Maintenance {
-    async fn finish(self, service: &ManagementService) -> Result<messages::Node, Status> {
-        let other = self.node.clone();
-        let mut node = service.control.operation.await_maintenance(self).await.map_err(status)?;
-        // Only the node itself knows these.
-        if service.control.core.is_reachable(&other)
-            && let Some(theirs) = service.ask(&other, messages::GetStatusRequest {}).await
-            && let Some(own) = theirs.into_inner().nodes.into_iter().find(|listed| listed.name == node.name)
-        {
-            (node.uptime_seconds, node.sessions) = (own.uptime_seconds, own.sessions);
-            (node.engine, node.portals) = (own.engine, own.portals);
-        }
-        Ok(node)
     }
 }

@@ -68,7 +68,7 @@ impl Call for messages::GetAllocationRequest {
 impl Call for messages::SetFormattingRequest {
     const ROUTES: &[Route] = &[put("/volumes/{name}/formatting")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume formatting {}{}", self.name, option("host", &self.host)))
@@ -78,17 +78,8 @@ impl Call for messages::SetFormattingRequest {
         tenant.own(&self.name)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let control = &service.control;
-        control.core.refresh().await.map_err(status)?;
-        let set = async |Self { name, host }| {
-            if !host.is_empty() {
-                return control.imports.begin_formatting(&name, &host).await;
-            }
-            control.core.end_formatting(&name.parse()?).await?;
-            control.imports.allocation(&name).await
-        };
-        service.on_primary(request, |message| &message.name, set).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.core.primary_of(&self.name))
     }
 }
 

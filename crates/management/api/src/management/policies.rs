@@ -80,11 +80,6 @@ impl Call for messages::SetPolicyRequest {
             String::from_iter(added.chain(others))
         ))
     }
-
-    async fn gather(&self, _: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        plan.input.time_zone = jiff::tz::TimeZone::system().iana_name().map(str::to_owned);
-        Ok(())
-    }
 }
 
 impl Call for messages::RemovePolicyRequest {

@@ -6,20 +6,26 @@ use futures::StreamExt;
 use tokio::time::Instant;
 
 use super::*;
+use gemel_plan::Planner;
+use gemel_plan::volumes::rebalance::{Moves, check_balanceable};
 
 impl Call for messages::RebalanceVolumesRequest {
     const ROUTES: &[Route] = &[post("/cluster/rebalance")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume rebalance{}", flag(self.dry_run, "dry-run")))
     }
+}
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let planned = service.planned_moves().await?;
-        let moves = if request.get_ref().dry_run { planned } else { service.carry_out(planned, false).await };
-        answer(Ok(messages::RebalanceVolumesResponse { moves }))
+impl Finish<messages::RebalanceVolumesResponse> for Moves {
+    async fn finish(self, service: &ManagementService) -> Result<messages::RebalanceVolumesResponse, Status> {
+        Ok(messages::RebalanceVolumesResponse { moves: service.carry_out(self.0, false).await })
+    }
+
+    fn preview(self) -> Option<messages::RebalanceVolumesResponse> {
+        Some(messages::RebalanceVolumesResponse { moves: self.0 })
     }
 }
 
@@ -37,11 +43,14 @@ impl ManagementService {
                 let count = state.displacements();
                 if count == handled || !state.is_rebalancing() {
                     handled = count;
-                } else if count != seen || self.control.volumes.check_balanceable(&state).is_err() {
+                } else if count != seen
+                    || check_balanceable(&state, self.control.core.are_all_reachable()).is_err()
+                {
                     (seen, whole_since, tied) = (count, Instant::now(), BTreeSet::new());
                 } else if whole_since.elapsed() >= SETTLING_TIME {
                     whole_since = Instant::now();
-                    let Ok(moves) = self.planned_moves().await else { return };
+                    let request = messages::RebalanceVolumesRequest::default();
+                    let Ok(Moves(moves)) = self.act(|plan| request.plan(plan)).await else { return };
                     let now_tied = self.control.hosts.tied_volumes(&state);
                     if !tied.is_empty() && tied.is_subset(&now_tied) {
                         return;
@@ -59,12 +68,6 @@ impl ManagementService {
             .await;
     }
 
-    async fn planned_moves(&self) -> Result<Vec<messages::VolumeMove>, Status> {
-        let wanted = messages::GetLoadRequest { seconds: LOAD_SECONDS, ..Default::default() };
-        let load = messages::GetLoadRequest::run(self, Request::new(wanted)).await?.into_inner();
-        self.control.volumes.plan_rebalance(&load.volumes, &self.facts().await).map_err(status)
-    }
-
     async fn carry_out(
         &self,
         moves: Vec<messages::VolumeMove>,
@@ -74,8 +77,7 @@ impl ManagementService {
             let request =
                 messages::MoveVolumeRequest { name: planned.volume.clone(), to: planned.to.clone() };
             let automatic = async {
-                let planned =
-                    self.control.commits.carry_out(|plan| gemel_plan::Planner::plan(&request, plan)).await?;
+                let planned = self.control.commits.carry_out(|plan| request.plan(plan)).await?;
                 self.control.volumes.hand_over(&planned, message!("move-reason-rebalance")).await
             };
             let failure = match is_automatic {
@@ -100,6 +102,4 @@ impl ManagementService {
 const TICK: Duration = Duration::from_millis(500);
 /// As for the failback to a home node.
 const SETTLING_TIME: Duration = Duration::from_secs(60);
-/// The period whose load counts.
-const LOAD_SECONDS: u64 = 300;
 const MOVES_AT_ONCE: usize = 16;

@@ -1,15 +1,13 @@
 //! The calls that recover a platform at the third site, and fail it back, by its label. Also the removal of its deleted disks.
 
-use std::collections::BTreeMap;
-
-use super::replication::{Replications, list, log_change, wait_for_promotion};
+use super::replication::take_effect;
 use super::*;
-use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_control::control::now_ms;
+use gemel_plan::replication::recovery::{Orphans, Promotion, Reversed, Switching, rolled_back, selection};
 use gemel_plan::volumes::identity;
 use gemel_replication::age_ms;
-use gemel_replication::recovery::orphans::{keep_seconds, orphaned_ms, orphans};
+use gemel_replication::recovery::orphans::orphaned_ms;
 use gemel_replication::recovery::{Disk, DiskState, Machine, Plan, Selection, former_group, plan};
 
 impl Call for messages::GetRecoveryPlanRequest {
@@ -23,14 +21,9 @@ impl Call for messages::GetRecoveryPlanRequest {
         let plan = plan(&state, &selection);
         let mut response = Response::new(plan_message(&state, &selection, &plan));
         gemel_rpc::warnings::attach(&mut response, Vec::from_iter(staying));
-        let is_rolled_back = |disk: &&Disk| {
-            let shown = disk.volume.and_then(|id| state.replication(id)?.shown());
-            disk.state == DiskState::Ready
-                && shown.zip(disk.point.as_ref()).is_some_and(|(shown, (_, point))| shown.cut != point.cut)
-        };
-        let earlier = Vec::from_iter(plan.disks().filter(is_rolled_back).filter_map(|disk| disk.volume));
-        if selection.timelines.is_some()
-            && !earlier.is_empty()
+        let earlier =
+            Vec::from_iter(rolled_back(&state, &selection, &plan).into_iter().map(|(record, _)| record.id));
+        if !earlier.is_empty()
             && let Ok(now) =
                 messages::GetStatusRequest::run(service, Request::new(messages::GetStatusRequest {})).await
         {
@@ -46,7 +39,7 @@ impl Call for messages::GetRecoveryPlanRequest {
 impl Call for messages::PromoteByLabelRequest {
     const ROUTES: &[Route] = &[post("/recovery/promote")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::PROMOTES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let options = option("from", &self.remote)
@@ -59,108 +52,36 @@ impl Call for messages::PromoteByLabelRequest {
             flag(self.partial, "partial")
         ))
     }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let Self { label, remote, deleted_within_seconds, partial, labels_age_seconds, at_ms, volume } =
-            request.into_inner();
-        let wanted = messages::GetRecoveryPlanRequest {
-            label,
-            remote,
-            deleted_within_seconds,
-            labels_age_seconds,
-            at_ms,
-            volume,
-        };
-        let (mut selection, label) =
-            (service.select(&wanted).await.map_err(status)?, wanted.label + &wanted.volume);
-        selection.may_mix_points = partial && labels_age_seconds.is_some();
-        let (selection, staying) = service.limit_to_failback(selection).await;
-        let chosen = selection.clone();
-        let promoted = service
-            .replication
-            .call(async move |replicator| replicator.promote_selection(&chosen, partial, None).await);
-        let mut plan = promoted.await.map_err(status)?;
-        let is_new = |disk: &Disk| matches!(disk.state, DiskState::Ready | DiskState::NotSent);
-        let count = plan.disks().filter(|disk| is_new(disk)).count();
-        if count > 0 {
-            let message = message!("replica-promotion-by-label", count, label);
-            service.control.core.events.log_warning("replica-promoted", message, &[("label", label)]);
-        }
-        let is_begun = |disk: &Disk| is_new(disk) || disk.state == DiskState::Promoting;
-        let begun = Vec::from_iter(plan.disks().filter(|disk| is_begun(disk)).filter_map(|disk| disk.volume));
-        wait_for_promotion(service, &begun).await;
-        let state = service.control.core.state();
-        for disk in
-            plan.machines.iter_mut().flat_map(|machine| &mut machine.disks).filter(|disk| is_begun(disk))
-        {
-            let is_running = disk.volume.is_some_and(|id| state.is_replica(id));
-            disk.state = if is_running { DiskState::Promoting } else { DiskState::Promoted };
-        }
-        let mut response = Response::new(plan_message(&state, &selection, &plan));
-        gemel_rpc::warnings::attach(&mut response, Vec::from_iter(staying));
-        Ok(response)
-    }
 }
 
 impl Call for messages::ReverseByLabelRequest {
     const ROUTES: &[Route] = &[post("/recovery/reverse")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
-
-    fn warnings(&self, state: &ControlState) -> Vec<gemel_message::Message> {
-        Vec::from_iter(
-            selection(&self.label, "", None)
-                .ok()
-                .and_then(|selection| gemel_replication::recovery::failback::left_out(state, &selection)),
-        )
-    }
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication reverse --label {}{}", self.label, option("to", &self.remote)))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let Self { label, remote } = request.into_inner();
-        let mut selection = selection(&label, &remote, None).map_err(status)?;
-        let to = selection.remote.take();
-        let sent = service
-            .replication
-            .call(async move |replicator| replicator.reverse_selection(&selection, to).await);
-        let sent = sent.await.map_err(status)?;
-        list_of(service, &sent).await
     }
 }
 
 impl Call for messages::AcceptByLabelRequest {
     const ROUTES: &[Route] = &[post("/recovery/accept")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication accept --label {} --from {}", self.label, self.remote))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let Self { label, remote } = request.into_inner();
-        let selection = selection(&label, "", None).map_err(status)?;
-        let from: RemoteName = remote.parse().map_err(invalid_name)?;
-        let accepted = service
-            .replication
-            .call(async move |replicator| replicator.accept_selection(&selection, &from).await);
-        let accepted = accepted.await.map_err(status)?;
-        log_change(
-            service,
-            message!("replication-accepted-by-label", count = accepted.len(), label, remote),
-            &remote,
-        );
-        Ok(super::replication::with_unsent_writes(service, list_of(service, &accepted).await?).await)
+    async fn later_warnings(service: &ManagementService, listed: &Self::Response) -> Vec<Message> {
+        Vec::from_iter(super::replication::unsent_writes(service, listed).await)
     }
 }
 
 impl Call for messages::SwitchSiteRequest {
     const ROUTES: &[Route] = &[post("/recovery/switch")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::SETS_PROTECTION);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let options = option("to", &self.to) + &option("from", &self.from);
@@ -171,76 +92,82 @@ impl Call for messages::SwitchSiteRequest {
     fn job(&self) -> Option<(gemel_jobs::JobKind, &str)> {
         Some((gemel_jobs::JobKind::Switch, &self.label))
     }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let Self { label, to, from, force, dry_run } = request.into_inner();
-        if to.is_empty() == from.is_empty() || force && to.is_empty() {
-            return Err(status(Refusal::Invalid(message!("switch-direction-required"))));
-        }
-        service.control.core.refresh().await.map_err(status)?;
-        let wanted = gemel_replication::switch::SwitchRequest {
-            selection: selection(&label, "", None).map_err(status)?,
-            is_leaving: from.is_empty(),
-            remote: (to + &from).parse().map_err(invalid_name)?,
-            is_forced: force,
-        };
-        let lines = service.replication.call(async move |replicator| match dry_run {
-            true => Ok(replicator.plan_switch(&wanted)?.0),
-            false => replicator.start_switch(&wanted).await,
-        });
-        answer(lines.await.map(|lines| gemel_rpc::text::plan(lines, !dry_run)))
-    }
 }
 
 impl Call for messages::PruneReplicasRequest {
     const ROUTES: &[Route] = &[post("/remotes/{name}/prune")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let age = seconds("older-than", self.older_than_seconds);
         audited(format!("replication prune {}{age}{}", self.name, flag(self.dry_run, "dry-run")))
     }
+}
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let Self { name, older_than_seconds, dry_run } = request.into_inner();
-        let remote: RemoteName = name.parse().map_err(invalid_name)?;
-        service.control.core.refresh().await.map_err(status)?;
+impl Finish<messages::RecoveryPlan> for Promotion {
+    async fn finish(self, service: &ManagementService) -> Result<messages::RecoveryPlan, Status> {
+        let Self { before, selection, machines: mut plan } = self;
+        let is_begun =
+            |disk: &Disk| matches!(disk.state, DiskState::Ready | DiskState::NotSent | DiskState::Promoting);
+        let begun = Vec::from_iter(plan.disks().filter(|disk| is_begun(disk)).filter_map(|disk| disk.volume));
+        take_effect(service, Some(&before), &begun).await?;
         let state = service.control.core.state();
-        let all = orphans(&state, &remote);
-        if all.is_empty() {
-            state.remote(&remote).map_err(|unknown| status(unknown.into()))?;
+        for disk in
+            plan.machines.iter_mut().flat_map(|machine| &mut machine.disks).filter(|disk| is_begun(disk))
+        {
+            let is_running = disk.volume.is_some_and(|id| state.is_replica(id));
+            disk.state = if is_running { DiskState::Promoting } else { DiskState::Promoted };
         }
-        let keep_seconds = keep_seconds(&state, &remote);
-        let (until_ms, mut replicas) = (ago_ms(older_than_seconds.unwrap_or(keep_seconds)), Vec::new());
-        for (record, since_ms) in all {
-            let history = state.role_history(record.id);
-            let (outcome, problem) = match since_ms <= until_ms {
-                false => ("kept", String::new()),
-                true if history.unsent.is_some() && history.last_sent.is_none() => {
-                    ("refused", message!("prune-never-sent", volume = record.name).to_string())
-                }
-                true if dry_run => ("due", String::new()),
-                true => match delete_orphan(service, record.id, since_ms).await {
-                    Ok(true) => ("deleted", String::new()),
-                    Ok(false) => ("kept", String::new()),
+        Ok(plan_message(&state, &selection, &plan))
+    }
+}
+
+impl Finish<messages::ListReplicationsResponse> for Reversed {
+    async fn finish(self, service: &ManagementService) -> Result<messages::ListReplicationsResponse, Status> {
+        let Self(replications, reversal) = self;
+        service
+            .replication
+            .call(async move |replicator| replicator.conclude(&reversal).await)
+            .await
+            .map_err(status)?;
+        replications.finish(service).await
+    }
+}
+
+impl Finish<messages::Plan> for Switching {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Plan, Status> {
+        service.control.data_plane.catch_up().await.map_err(status)?;
+        service.replication.wake().await.map(|()| messages::Plan::default()).map_err(status)
+    }
+}
+
+impl Finish<messages::PruneReplicasResponse> for Orphans {
+    async fn finish(self, service: &ManagementService) -> Result<messages::PruneReplicasResponse, Status> {
+        let mut replicas = Vec::new();
+        for (id, mut replica) in self.0 {
+            if replica.state == "due" {
+                let outcome = match delete_orphan(service, id, replica.orphaned_ms).await {
+                    Ok(is_deleted) => (if is_deleted { "deleted" } else { "kept" }, String::new()),
                     Err(refusal) => ("refused", refusal.message().to_owned()),
-                },
-            };
-            replicas.push(messages::OrphanedReplica {
-                volume: record.name.to_string(),
-                orphaned_ms: since_ms,
-                state: outcome.to_owned(),
-                problem,
-            });
+                };
+                (replica.state, replica.problem) = (outcome.0.to_owned(), outcome.1);
+            }
+            replicas.push(replica);
         }
-        answer(Ok(messages::PruneReplicasResponse { replicas }))
+        Ok(messages::PruneReplicasResponse { replicas })
+    }
+
+    fn preview(self) -> Option<messages::PruneReplicasResponse> {
+        Some(messages::PruneReplicasResponse {
+            replicas: self.0.into_iter().map(|(_, replica)| replica).collect(),
+        })
     }
 }
 
 impl ManagementService {
     /// The selection without a third site's own machines, and the warning about those.
-    async fn limit_to_failback(&self, all: Selection) -> (Selection, Option<Message>) {
+    pub(super) async fn limit_to_failback(&self, all: Selection) -> (Selection, Option<Message>) {
         let mut selection = all.clone();
         let limited = self.replication.call(async move |replicator| {
             let staying = replicator.limit_to_failback(&mut selection).await;
@@ -256,7 +183,10 @@ impl ManagementService {
     ) -> Result<Selection, Refusal> {
         let state = self.control.core.state();
         let mut selection = match wanted.volume.is_empty() || !wanted.label.is_empty() {
-            true => selection(&wanted.label, &wanted.remote, wanted.deleted_within_seconds)?,
+            true => Selection {
+                deleted_since_ms: wanted.deleted_within_seconds.map(ago_ms),
+                ..selection(&wanted.label, &wanted.remote)?
+            },
             false => {
                 let volume: gemel_cluster::name::VolumeName = wanted.volume.parse()?;
                 let record = gemel_replication::recovery::rehearsal::renamed_replica(&state, &volume)
@@ -289,26 +219,6 @@ impl ManagementService {
     }
 }
 
-pub(super) fn selection(
-    label: &str,
-    remote: &str,
-    deleted_within_seconds: Option<u64>,
-) -> Result<Selection, Refusal> {
-    let parts = label.split_once('=').map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
-    let parts = parts
-        .filter(|(key, value)| !(key.is_empty() || value.is_empty() || label.contains(char::is_control)));
-    let (key, value) =
-        parts.ok_or_else(|| Refusal::Invalid(message!("label-needs-value", text = label.escape_debug())))?;
-    let remote: Option<RemoteName> = (!remote.is_empty()).then(|| remote.parse()).transpose()?;
-    Ok(Selection {
-        key,
-        value,
-        remote,
-        deleted_since_ms: deleted_within_seconds.map(ago_ms),
-        ..Selection::default()
-    })
-}
-
 /// Going back rewrites what later points have replaced, and those points keep their space.
 fn space_warning(now: &messages::Status, volumes: &[VolumeId]) -> Option<Message> {
     let selected = now.volumes.iter().filter(|volume| volumes.contains(&VolumeId(volume.id)));
@@ -332,22 +242,6 @@ async fn delete_orphan(service: &ManagementService, id: VolumeId, since_ms: u64)
     let Some(name) = name else { return Ok(false) };
     let request = messages::DeleteVolumeRequest { name, ..Default::default() };
     messages::DeleteVolumeRequest::run(service, Request::new(request)).await.map(|_| true)
-}
-
-/// The replications of these volumes, with the requests that the other node's status may not have yet.
-async fn list_of(service: &ManagementService, volumes: &[VolumeId]) -> Replications {
-    let requests: BTreeMap<String, u64> = service.control.core.look(|state| {
-        let of = |id: &VolumeId| {
-            let requests = state.replication(*id)?.source().map_or(0, |source| source.requests);
-            Some((state.volume_by_id(*id)?.name.to_string(), requests))
-        };
-        volumes.iter().filter_map(of).collect()
-    });
-    let mut listed = list(service, "").await?;
-    let all = &mut listed.get_mut().replications;
-    all.retain(|replication| requests.contains_key(&replication.volume));
-    all.iter_mut().for_each(|replication| replication.requests = requests[&replication.volume]);
-    Ok(listed)
 }
 
 fn plan_message(state: &ControlState, selection: &Selection, plan: &Plan) -> messages::RecoveryPlan {

@@ -2,16 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::recovery::{machine_message, selection};
+use futures::TryFutureExt;
+
+use super::recovery::machine_message;
 use super::*;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::third_site::{RehearsalRecord, RehearsalSchedule, ThirdSiteCommand};
-use gemel_control::control::groups::clones::{Moment, NewClone, Prelude};
+use gemel_cluster::state::third_site::{RehearsalRecord, RehearsalSchedule};
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_control::control::now_ms;
+use gemel_plan::replication::recovery::selection;
+use gemel_plan::replication::rehearsal::{Rehearsal, Started, Withdrawn, change_record, record_of, start};
 use gemel_plan::volumes::identity;
 use gemel_replication::age_ms;
 use gemel_replication::recovery::rehearsal::is_pointless;
-use gemel_replication::recovery::rehearsal::{Member, make_way, members, planned_clones, withdrawal};
+use gemel_replication::recovery::rehearsal::{Member, members};
 use gemel_replication::recovery::{DiskState, Machine, Selection, plan};
 use gemel_rpc::claims;
 use gemel_rpc::time::show_duration;
@@ -22,7 +26,7 @@ impl Call for messages::GetRehearsalRequest {
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let Self { label, remote, max_age_seconds } = request.into_inner();
-        let selection = selection(&label, &remote, None).map_err(status)?;
+        let selection = selection(&label, &remote).map_err(status)?;
         let state = service.control.core.state();
         let is_running = members(&state).iter().any(|member| member.label == selection.label());
         let at_ms = record_of(&state, &selection.label()).at_unix_ms.filter(|_| is_running);
@@ -37,7 +41,7 @@ impl Call for messages::GetRehearsalRequest {
 impl Call for messages::StartRehearsalRequest {
     const ROUTES: &[Route] = &[post("/recovery/rehearsal")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let options = option("from", &self.remote)
@@ -45,46 +49,18 @@ impl Call for messages::StartRehearsalRequest {
             + &option("at", &self.at_ms.map(gemel_rpc::time::show_seconds).unwrap_or_default());
         audited(format!("replication rehearse --label {}{options}", self.label))
     }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        answer(service.rehearse(request.into_inner(), false).await)
-    }
 }
 
 impl Call for messages::ScheduleRehearsalRequest {
     const ROUTES: &[Route] = &[post("/recovery/rehearsal/schedule")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let options = option("from", &self.remote)
             + &seconds("every", Some(self.every_seconds))
             + &seconds("max-age", self.max_age_seconds);
         audited(format!("replication rehearse --label {}{options}", self.label))
-    }
-
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let Self { label, remote, every_seconds, max_age_seconds } = request.into_inner();
-        let (selection, core) = (selection(&label, &remote, None).map_err(status)?, &service.control.core);
-        if every_seconds > 0 && !(60..=366 * 86_400).contains(&every_seconds) {
-            return Err(status(Refusal::Invalid(message!("rehearsal-interval-invalid"))));
-        }
-        if every_seconds > 0 && plan(&core.state(), &selection).machines.is_empty() {
-            return Err(status(Refusal::NotFound(message!("rehearsal-label-unknown", label))));
-        }
-        let schedule = RehearsalSchedule {
-            since_unix_ms: now_ms(),
-            every_seconds,
-            max_age_seconds,
-            remote: selection.remote.clone(),
-        };
-        service
-            .change_record(&selection.label(), |record| {
-                (record.schedule, record.last) = ((every_seconds > 0).then_some(schedule), None)
-            })
-            .await
-            .map_err(status)?;
-        answer(Ok(report(&core.state(), &selection, max_age_seconds, None)))
     }
 }
 
@@ -121,7 +97,11 @@ impl ManagementService {
                     max_age_seconds: schedule.max_age_seconds,
                     at_ms: None,
                 };
-                match self.rehearse(request, true).await {
+                match self
+                    .act(|plan| start(plan, &request, true))
+                    .and_then(|started| self.rehearse(started))
+                    .await
+                {
                     Ok(_) | Err(Refusal::Elsewhere(_) | Refusal::Unknown(_) | Refusal::Stale(_)) => {}
                     Err(reason) => {
                         self.change_record(label, |record| record.last = Some((now_ms(), false)))
@@ -143,31 +123,21 @@ impl ManagementService {
         outcome
     }
 
-    /// Begins a rehearsal unless it runs, and reports on it as of now.
+    /// Creates a rehearsal's clones, and reports on it as of now.
     async fn rehearse(
         &self,
-        request: messages::StartRehearsalRequest,
-        is_unattended: bool,
+        Started(Rehearsal { selection, max_age_seconds, at_ms }, clones): Started,
     ) -> Result<messages::Rehearsal, Refusal> {
-        let messages::StartRehearsalRequest { label, remote, max_age_seconds, at_ms } = request;
-        let selection = self
-            .select(&messages::GetRecoveryPlanRequest { label, remote, at_ms, ..Default::default() })
-            .await?;
-        let (core, label) = (&self.control.core, selection.label());
-        core.refresh().await?;
-        let known = record_of(&core.state(), &label);
-        if known.is_unattended && !is_unattended {
-            return Err(Refusal::Impossible(message!("rehearsal-scheduled-running", label)));
+        if let Some(clones) = clones {
+            self.control.groups.clone_all(clones, (*self.others).clone()).await?;
+            // The clones exist whatever the answer.
+            let _ = self.confirm_on_other(None).await;
         }
-        if known.at_unix_ms.is_some() && members(&core.state()).iter().any(|member| member.label == label) {
-            return Err(Refusal::Impossible(message!("rehearsal-of-earlier-time", label)));
-        }
-        create_clones(self, selection.clone(), is_unattended).await?;
-        let mut report = report(&core.state(), &selection, max_age_seconds, at_ms);
+        let mut report = report(&self.control.core.state(), &selection, max_age_seconds, at_ms);
         if at_ms.is_none() {
             let began_ms = report.started_ms.filter(|_| report.passed).unwrap_or_else(now_ms);
-            report.last_passed_ms = report.passed.then_some(began_ms).or(known.passed_unix_ms);
-            self.change_record(&label, |record| {
+            report.last_passed_ms = report.passed.then_some(began_ms).or(report.last_passed_ms);
+            self.change_record(&report.label, |record| {
                 (record.last, record.passed_unix_ms) =
                     (Some((began_ms, report.passed)), report.last_passed_ms)
             })
@@ -177,117 +147,80 @@ impl ManagementService {
         Ok(report)
     }
 
-    /// Does nothing in a format that has no such records.
     async fn change_record(
         &self,
         label: &str,
-        change: impl FnOnce(&mut RehearsalRecord),
+        change: impl Fn(&mut RehearsalRecord) + Sync,
     ) -> Result<(), Refusal> {
-        let Some(command) = changed_record(&self.control.core.state(), label, change) else { return Ok(()) };
-        self.control.remotes.apply_replication_batch(vec![command]).await
+        self.control.commits.carry_out(|plan| change_record(plan, label, &change)).await
     }
 }
 
 impl Call for messages::EndRehearsalRequest {
     const ROUTES: &[Route] = &[post("/recovery/rehearsal/end")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("replication rehearse --label {} --end{}", self.label, forced(self.force)))
     }
+}
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let Self { label, force } = request.into_inner();
-        let (label, core) = (selection(&label, "", None).map_err(status)?.label(), &service.control.core);
-        core.refresh().await.map_err(status)?;
+impl Finish<messages::Rehearsal> for Started {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Rehearsal, Status> {
+        service.rehearse(self).await.map_err(status)
+    }
+}
+
+impl Finish<messages::Rehearsal> for Rehearsal {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Rehearsal, Status> {
+        Ok(report(&service.control.core.state(), &self.selection, self.max_age_seconds, self.at_ms))
+    }
+}
+
+impl Finish<messages::EndRehearsalResponse> for Withdrawn {
+    async fn finish(self, service: &ManagementService) -> Result<messages::EndRehearsalResponse, Status> {
+        let (Self { label, before }, core) = (self, &service.control.core);
+        service.control.remotes.follow_since(&before).await.map_err(status)?;
+        // The other node deletes its clones by their new names. If it does not know them, that fails.
+        let _ = service.confirm_on_other(None).await;
         let state = core.state();
-        let mapped = members(&state)
+        // Each before its origin.
+        let clones = members(&state)
             .into_iter()
-            .filter(|member| !force && member.label == label && !member.record.access.is_empty());
-        let used = service.with_sessions(&mapped.map(|member| member.record.id).collect()).await?;
-        if let Some(record) = used.last().and_then(|id| state.volume_by_id(*id)) {
-            return Err(failed_precondition(message!("rehearsal-in-use", volume = record.name)));
+            .rev()
+            .filter(|member| member.label == label && member.point_unix_ms.is_none());
+        let clones = Vec::from_iter(clones.map(|member| member.record));
+        let purge = |record: &VolumeRecord| messages::DeleteVolumeRequest {
+            name: record.name.to_string(),
+            force: true,
+            purge: true,
+            deferred: true,
+        };
+        let mut failure = None;
+        for (node, _) in state.nodes() {
+            let deletions = Vec::from_iter(
+                clones.iter().filter(|record| record.primary == *node).map(|record| purge(record)),
+            );
+            let together =
+                messages::ChangeVolumesRequest { deletions: deletions.clone(), settings: Vec::new() };
+            if !deletions.is_empty() && service.change_volumes(Request::new(together)).await.is_err() {
+                for request in deletions {
+                    failure = failure.or(service.delete_volume(Request::new(request)).await.err());
+                }
+            }
         }
-        core.announce_destruction(&names_of(&core.state(), &label, |_| true));
-        let commands = withdrawal(&core.state(), &BTreeSet::from([label.as_str()]));
-        if !commands.is_empty() {
-            service.control.remotes.apply_replication_batch(commands).await.map_err(status)?;
-            // The other node deletes its clones by their new names. If it does not know them, that fails.
-            let _ = service.confirm_on_other(None).await;
-        }
-        let withdrawn = || names_of(&core.state(), &label, |member| member.point_unix_ms.is_none());
-        let (count, mut failure) = (withdrawn().len(), None);
-        if count > 0 {
-            service.control.volumes.purge_plain_volumes(&withdrawn()).await.map_err(status)?;
-        }
-        for name in withdrawn() {
-            let request = messages::DeleteVolumeRequest { name, force: true, purge: true, deferred: true };
-            let deleted = messages::DeleteVolumeRequest::run(service, Request::new(request)).await;
-            failure = failure.or(deleted.err());
-        }
-        if let Some(failure) = failure {
-            return Err(failure);
-        }
+        failure.map_or(Ok(()), Err)?;
         service
             .change_record(&label, |record| (record.at_unix_ms, record.is_unattended) = (None, false))
             .await
             .map_err(status)?;
-        if count > 0 {
-            let message = message!("rehearsal-ended", label, count);
+        if !clones.is_empty() {
+            let message = message!("rehearsal-ended", label, count = clones.len());
             core.events.log_info("rehearsal-ended", message, &[("label", label.clone())]);
         }
-        answer(Ok(messages::EndRehearsalResponse { label, deleted_clones: count as u32 }))
+        Ok(messages::EndRehearsalResponse { label, deleted_clones: clones.len() as u32 })
     }
-}
-
-fn record_of(state: &ControlState, label: &str) -> RehearsalRecord {
-    state.rehearsals().get(label).cloned().unwrap_or_default()
-}
-
-fn changed_record(
-    state: &ControlState,
-    label: &str,
-    change: impl FnOnce(&mut RehearsalRecord),
-) -> Option<gemel_cluster::state::Command> {
-    let mut own = record_of(state, label);
-    change(&mut own);
-    (own != record_of(state, label)).then(|| ThirdSiteCommand::Rehearsal(label.to_owned(), own).into())
-}
-
-async fn create_clones(
-    service: &ManagementService,
-    selection: Selection,
-    is_unattended: bool,
-) -> Result<(), Refusal> {
-    let control = &service.control;
-    let planned = planned_clones(&control.core.state(), &selection)?;
-    if planned.is_empty() {
-        return Ok(());
-    }
-    let clones = Vec::from_iter(planned.iter().cloned().map(|clone| NewClone {
-        volume: clone.replica_name,
-        snapshot: clone.snapshot,
-        name: clone.name,
-        labels: clone.labels,
-        description: clone.description,
-    }));
-    let prelude: Box<Prelude> = Box::new(move |state: &ControlState| {
-        let record = changed_record(state, &selection.label(), |record| {
-            (record.at_unix_ms, record.is_unattended) = (selection.catalog_at_ms, is_unattended)
-        });
-        Ok(make_way(state, &selection, &planned)?.into_iter().chain(record).collect())
-    });
-    control.groups.clone_all_after(prelude, clones, Moment::Named, &[], (*service.others).clone()).await?;
-    // The clones exist whatever the answer.
-    let _ = service.confirm_on_other(None).await;
-    Ok(())
-}
-
-/// Some volumes of a rehearsal, each before its origin.
-fn names_of(state: &ControlState, label: &str, is_wanted: fn(&Member<'_>) -> bool) -> Vec<String> {
-    let wanted = members(state).into_iter().rev().filter(|member| member.label == label && is_wanted(member));
-    wanted.map(|member| member.record.name.to_string()).collect()
 }
 
 /// Ages count until `at_ms`, or else until now.

@@ -2,11 +2,12 @@
 
 use super::*;
 use gemel_cluster::state::ControlState;
+use gemel_plan::snapshots::{DeletedSnapshot, NewSnapshot, NewSnapshots, Rollback};
 
 impl Call for messages::CreateSnapshotRequest {
     const ROUTES: &[Route] = &[post("/volumes/{volume}/snapshots")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let name = if self.name.is_empty() { String::new() } else { format!("@{}", self.name) };
@@ -18,32 +19,15 @@ impl Call for messages::CreateSnapshotRequest {
         tenant.own(&self.volume).map(|_| Some(Need::Room))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let wanted = request.get_ref().clone();
-        let created = service
-            .on_primary(
-                request,
-                |message| &message.volume,
-                |message| service.control.snapshots.create_snapshot(message),
-            )
-            .await;
-        match created {
-            Err(refusal) if wanted.if_not_exists && refusal.code() == Code::AlreadyExists => {
-                let known = existing(service, &wanted.volume, &wanted.name).await?;
-                let warnings = compare_protection(known.as_slice(), wanted.protected_until_ms)?;
-                let mut response = Response::new(known.ok_or(refusal)?);
-                gemel_rpc::warnings::attach(&mut response, warnings);
-                Ok(response)
-            }
-            created => created,
-        }
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.core.primary_of(&self.volume))
     }
 }
 
 impl Call for messages::CreateSnapshotGroupRequest {
     const ROUTES: &[Route] = &[post("/snapshot-groups")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         let until = protection(self.protected_until_ms);
@@ -56,34 +40,8 @@ impl Call for messages::CreateSnapshotGroupRequest {
         Ok(Some(Need::Room))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let wanted = request.get_ref();
-        // A real call learns of a name that is taken from the data planes, which a dry run does not reach.
-        let is_dry_run = gemel_rpc::intent::is_dry_run();
-        if (wanted.if_not_exists || is_dry_run) && !wanted.volumes.is_empty() {
-            let mut snapshots = Vec::new();
-            for volume in &wanted.volumes {
-                snapshots.extend(existing(service, volume, &wanted.name).await?);
-            }
-            if wanted.if_not_exists && snapshots.len() == wanted.volumes.len() {
-                let warnings = compare_protection(&snapshots, wanted.protected_until_ms)?;
-                let mut response = Response::new(messages::ListSnapshotsResponse { snapshots });
-                gemel_rpc::warnings::attach(&mut response, warnings);
-                return Ok(response);
-            }
-            if is_dry_run && !snapshots.is_empty() {
-                return answer(Err(Refusal::Exists(message!(
-                    "group-snapshot-exists",
-                    snapshot = wanted.name
-                ))));
-            }
-        }
-        let create = async |message: messages::CreateSnapshotGroupRequest| {
-            let reach = async |node| service.forwarding_client(Some(node), false).await;
-            let snapshots = service.control.snapshots.create_snapshot_group(message, reach).await;
-            snapshots.map(|snapshots| messages::ListSnapshotsResponse { snapshots })
-        };
-        service.route(request, |message| service.control.snapshots.leader_of(&message.volumes), create).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.snapshots.leader_of(&self.volumes))
     }
 }
 
@@ -140,7 +98,7 @@ impl Call for messages::ListSnapshotsRequest {
         };
         if !is_forwarded {
             // An unreachable node is skipped here and reported by `status`.
-            snapshots.extend(service.set_aside(&volume).await.0);
+            snapshots.extend(service.set_aside_snapshots(&volume).await.0);
             snapshots.sort_by(|one, other| (&one.volume, one.taken_ms).cmp(&(&other.volume, other.taken_ms)));
         }
         Ok(Response::new(messages::ListSnapshotsResponse { snapshots }))
@@ -150,7 +108,7 @@ impl Call for messages::ListSnapshotsRequest {
 impl Call for messages::DeleteSnapshotRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{volume}/snapshots/{name}")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("snapshot delete {}@{}{}", self.volume, self.name, flag(self.deferred, "deferred")))
@@ -160,25 +118,15 @@ impl Call for messages::DeleteSnapshotRequest {
         tenant.deletion(tenant.volume(&self.volume)?, self.deferred)
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let delete = async |message: Self| {
-            let volume = message.volume.clone();
-            let deleted = service.control.retention.delete_snapshot(message).await;
-            if deleted.is_ok()
-                && let Err(error) = service.delete_if_retired(volume).await
-            {
-                tracing::warn!(%error, "cannot delete the volume of a deleted claim");
-            }
-            deleted.map(|()| messages::DeleteSnapshotResponse {})
-        };
-        service.on_primary(request, |message| &message.volume, delete).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.core.primary_of(&self.volume))
     }
 }
 
 impl Call for messages::RollBackSnapshotRequest {
     const ROUTES: &[Route] = &[post("/volumes/{volume}/snapshots/{name}/rollback")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::RESTORES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!(
@@ -197,15 +145,8 @@ impl Call for messages::RollBackSnapshotRequest {
         Some((JobKind::Rollback, &self.volume))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let sessions = service.sessions_of(&request.get_ref().volume).await?;
-        service
-            .on_primary(
-                request,
-                |message| &message.volume,
-                |message| service.control.snapshots.roll_back(message, sessions),
-            )
-            .await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.core.primary_of(&self.volume))
     }
 }
 
@@ -262,6 +203,40 @@ impl Call for messages::SetRetentionWindowRequest {
     }
 }
 
+impl Finish<messages::Snapshot> for NewSnapshot {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Snapshot, Status> {
+        service.control.snapshots.create_snapshot(self).await.map_err(status)
+    }
+}
+
+impl Finish<messages::ListSnapshotsResponse> for NewSnapshots {
+    async fn finish(self, service: &ManagementService) -> Result<messages::ListSnapshotsResponse, Status> {
+        let reach = async |node| service.forwarding_client(Some(node), false).await;
+        Ok(messages::ListSnapshotsResponse {
+            snapshots: service.control.snapshots.create_snapshot_group(self, reach).await.map_err(status)?,
+        })
+    }
+}
+
+impl Finish<messages::DeleteSnapshotResponse> for DeletedSnapshot {
+    async fn finish(self, service: &ManagementService) -> Result<messages::DeleteSnapshotResponse, Status> {
+        if !self.is_hidden {
+            service.control.volumes.free_clones(&self.snapshot).await.map_err(status)?;
+        }
+        service.control.snapshots.delete_snapshot(&self).await.map_err(status)?;
+        if let Err(error) = service.delete_if_retired(self.volume.to_string()).await {
+            tracing::warn!(%error, "cannot delete the volume of a deleted claim");
+        }
+        Ok(messages::DeleteSnapshotResponse {})
+    }
+}
+
+impl Finish<messages::Snapshot> for Rollback {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Snapshot, Status> {
+        service.control.snapshots.roll_back(self).await.map_err(status)
+    }
+}
+
 pub(super) async fn join_group(
     service: &ManagementService,
     request: Request<Streaming<messages::JoinSnapshotGroupRequest>>,
@@ -274,31 +249,6 @@ pub(super) async fn join_group(
     Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
 }
 
-/// The snapshot with this name, if there is one.
-async fn existing(
-    service: &ManagementService,
-    volume: &str,
-    name: &str,
-) -> Result<Option<messages::Snapshot>, Status> {
-    let wanted = messages::ListSnapshotsRequest { volume: volume.to_owned(), ..Default::default() };
-    let listed = messages::ListSnapshotsRequest::run(service, Request::new(wanted)).await?.into_inner();
-    Ok(listed.snapshots.into_iter().find(|snapshot| snapshot.name == name && snapshot.volume == volume))
-}
-
-/// Refuses to pass unprotected snapshots off as those of a request for protection. An earlier date gets only a warning, because a
-/// retry may have computed its date again.
-fn compare_protection(known: &[messages::Snapshot], wanted_ms: Option<u64>) -> Result<Vec<Message>, Status> {
-    let weakest = known.iter().min_by_key(|snapshot| snapshot.protected_until_ms);
-    let Some(weakest) = weakest.filter(|snapshot| snapshot.protected_until_ms < wanted_ms) else {
-        return Ok(Vec::new());
-    };
-    let (volume, snapshot) = (&weakest.volume, &weakest.name);
-    match weakest.protected_until_ms.map(gemel_rpc::time::show_seconds) {
-        Some(until) => Ok(vec![message!("snapshot-protection-shorter", volume, snapshot, until)]),
-        None => Err(status(Refusal::Exists(message!("volume-snapshot-exists", volume, snapshot)))),
-    }
-}
-
 /// The command-line form of a snapshot's protection.
 fn protection(until_ms: Option<u64>) -> String {
     option("protect-until", &until_ms.map(gemel_rpc::time::show_seconds).unwrap_or_default())
@@ -307,24 +257,6 @@ fn protection(until_ms: Option<u64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_existing_snapshot_does_not_pass_for_a_better_protected_one() {
-        let compared = |known: &[Option<u64>], wanted_ms| {
-            let known =
-                Vec::from_iter(known.iter().map(|&protected_until_ms| messages::Snapshot {
-                    protected_until_ms,
-                    ..Default::default()
-                }));
-            compare_protection(&known, wanted_ms)
-                .map(|warnings| warnings.len())
-                .map_err(|refusal| refusal.code())
-        };
-        assert_eq!(compared(&[Some(5000), None], Some(5000)), Err(Code::AlreadyExists));
-        assert_eq!(compared(&[Some(5000), Some(4000)], Some(5000)), Ok(1));
-        assert_eq!(compared(&[Some(5000), Some(6000)], Some(5000)), Ok(0));
-        assert_eq!(compared(&[Some(5000), None], None), Ok(0));
-    }
 
     #[test]
     fn the_audit_log_shows_the_protection_of_a_group() {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use tonic::Request;
 
-use super::recovery::selection;
 use super::*;
+use gemel_plan::replication::recovery::selection;
 use gemel_replication::recovery::{DiskState, Machine, Plan, Selection, plan};
 use gemel_replication::timeline::Timelines;
 
@@ -17,7 +17,7 @@ impl Call for messages::GetRecoveryTimelineRequest {
         let Self { label, remote, at_ms } = request.into_inner();
         let now_ms = Some(gemel_control::control::now_ms());
         let selection =
-            Selection { catalog_at_ms: at_ms, now_ms, ..selection(&label, &remote, None).map_err(status)? };
+            Selection { catalog_at_ms: at_ms, now_ms, ..selection(&label, &remote).map_err(status)? };
         let state = service.control.core.state();
         let plan =
             plan(&state, &if at_ms.is_some() { selection } else { selection.with_former_disks(&state) });

@@ -6,7 +6,7 @@ use gemel_control::recreation_watch::MAP_DAMAGE_ELSEWHERE_KEY;
 impl Call for messages::VerifyVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/verify")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::HARMLESS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume verify {}{}", self.name, flag(self.cancel, "cancel")))
@@ -20,15 +20,15 @@ impl Call for messages::VerifyVolumeRequest {
         (!self.cancel).then_some((JobKind::Verification, &self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let (verifications, was_forwarded, request) =
-            (&service.control.verifications, is_forwarded(&request), request.into_inner());
-        let coordinator = verifications.coordinator_of(&request.name).map_err(status)?;
-        match service.forwarding_client(Some(coordinator), was_forwarded).await? {
-            Some(mut other) => drop(other.verify_volume(forwarded(request.clone())).await?),
-            None => verifications.control(&request).await.map_err(status)?,
-        }
-        service.verification(request.name, was_forwarded).await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.control.verifications.coordinator_of(&self.name).map(Some).map_err(status)
+    }
+}
+
+impl Finish<messages::Verification> for gemel_plan::volumes::Verify {
+    async fn finish(self, service: &ManagementService) -> Result<messages::Verification, Status> {
+        service.control.verifications.control(&self).await;
+        Ok(service.verification(self.record.name.to_string(), false).await?.into_inner())
     }
 }
 

@@ -7,7 +7,7 @@ use gemel_rpc::claims;
 impl Call for messages::DeleteVolumeRequest {
     const ROUTES: &[Route] = &[delete("/volumes/{name}")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(delete_volume);
 
     fn audit(&self) -> Option<String> {
         let flags = [forced(self.force), flag(self.purge, "purge"), flag(self.deferred, "deferred")];
@@ -27,40 +27,62 @@ impl Call for messages::DeleteVolumeRequest {
         }
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        // The sessions on both nodes count.
-        let messages::DeleteVolumeRequest { name, force, .. } = request.get_ref();
-        let sessions = if *force { 0 } else { service.sessions_of(name).await? };
-        if sessions > 0 {
-            return Err(failed_precondition(message!("volume-delete-has-sessions", volume = name, sessions)));
-        }
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service.control.core.primary_of(&self.name))
+    }
+}
+
+/// Only a platform defers a deletion for protected snapshots. For a person it is deferred only if clones are the sole obstacle, which
+/// the node that plans it cannot know.
+fn delete_volume(
+    service: &ManagementService,
+    request: Request<messages::DeleteVolumeRequest>,
+) -> BoxFuture<'_, Answer<messages::DeleteVolumeResponse>> {
+    Box::pin(async move {
         let is_person = |actor: &Actor| matches!(actor.way, CallSource::CommandLine | CallSource::Console);
         if request.get_ref().deferred && request.extensions().get().is_some_and(is_person) {
-            // Only a platform defers a deletion for protected snapshots. These are checked before the clones.
-            match service
-                .delete_on_primary(Request::new(Self { deferred: false, ..request.get_ref().clone() }))
-                .await
-            {
+            let at_once = messages::DeleteVolumeRequest { deferred: false, ..request.get_ref().clone() };
+            match carry_out(service, super::planning::repeated(&request, at_once)).await {
                 Err(refusal) if error::code(&refusal) == "volume-has-clones" => {}
                 answered => return answered,
             }
         }
-        service.delete_on_primary(request).await
+        carry_out(service, request).await
+    })
+}
+
+impl Call for messages::ChangeVolumesRequest {
+    const ROLE: Role = Role::Administrator;
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
+
+    fn audit(&self) -> Option<String> {
+        let deletions = self.deletions.iter().map(|request| (&request.name, request.audit()));
+        let acts = Vec::from_iter(
+            deletions.chain(self.settings.iter().map(|request| (&request.name, request.audit()))),
+        );
+        // Those that differ only in their volume are one command line.
+        let parts = Vec::from_iter(acts.iter().filter_map(|(name, act)| {
+            let mut words = act.as_ref()?.splitn(4, ' ');
+            Some((words.nth(1)?, name.as_str(), words.nth(1).unwrap_or_default()))
+        }));
+        let lines = parts.chunk_by(|one, other| (one.0, one.2) == (other.0, other.2)).map(|alike| {
+            let names = Vec::from_iter(alike.iter().map(|(_, name, _)| *name)).join(" ");
+            format!("volume {} {names} {}", alike[0].0, alike[0].2)
+        });
+        audited(Vec::from_iter(lines).join("; "))
+    }
+
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        let first = self
+            .deletions
+            .first()
+            .map(|request| &request.name)
+            .or(self.settings.first().map(|request| &request.name));
+        Ok(first.and_then(|name| service.control.core.primary_of(name)))
     }
 }
 
 impl ManagementService {
-    async fn delete_on_primary(
-        &self,
-        request: Request<messages::DeleteVolumeRequest>,
-    ) -> Answer<messages::DeleteVolumeResponse> {
-        let delete = async |message: messages::DeleteVolumeRequest| {
-            let until_ms = self.check_set_aside_snapshots(&message).await?;
-            self.control.volumes.delete_with_set_aside(message, until_ms).await
-        };
-        self.on_primary(request, |message| &message.name, delete).await
-    }
-
     /// Deletes a volume that this node serves, if it is retired and no snapshot keeps it. The driver does not learn that an
     /// administrator has deleted the last one.
     pub(super) async fn delete_if_retired(&self, name: String) -> Result<(), Status> {
@@ -114,14 +136,10 @@ impl Call for messages::PurgeVolumeRequest {
 impl Call for messages::CloneVolumeRequest {
     const ROUTES: &[Route] = &[post("/volumes/{volume}/clone")];
     const ROLE: Role = Role::Operator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::ASSIGNS);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn labelling(&self) -> Option<Labelling<'_>> {
         Some(Labelling::New(&self.name, &self.labels))
-    }
-
-    fn warnings(&self, state: &gemel_cluster::state::ControlState) -> Vec<Message> {
-        gemel_plan::policies::warnings::joined_groups(state, &self.name, &self.labels)
     }
 
     fn audit(&self) -> Option<String> {
@@ -151,17 +169,11 @@ impl Call for messages::CloneVolumeRequest {
         )
     }
 
-    async fn run(service: &ManagementService, mut request: Request<Self>) -> Answer<Self::Response> {
-        request.get_mut().volume = retained_name(&service.control.core.state(), &request.get_ref().volume);
-        let was_forwarded = is_forwarded(&request);
-        let created = service
-            .route(
-                request,
-                |message| service.control.core.primary_of_source(&message.volume),
-                |message| service.control.volumes.clone_volume(message),
-            )
-            .await?;
-        if was_forwarded { Ok(created) } else { service.when_usable(created).await }
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        Ok(service
+            .control
+            .core
+            .primary_of_source(&retained_name(&service.control.core.state(), &self.volume)))
     }
 }
 

@@ -48,22 +48,6 @@ impl Call for messages::CreateVolumeRequest {
         let known = service.control.core.primary_of(&self.name).filter(|_| self.if_not_exists);
         Ok(known.or_else(|| self.primary.parse().ok()).filter(|_| self.local || self.mirrored == Some(false)))
     }
-
-    async fn prepare(
-        &self,
-        service: &ManagementService,
-        _: &Caller,
-        input: &mut Input,
-    ) -> Result<(), Refusal> {
-        service.gather_pools(input, self.reserved_bytes).await
-    }
-
-    async fn gather(&self, service: &ManagementService, plan: &mut Plan) -> Result<(), Refusal> {
-        // The new volume's ID must differ from that of every volume in the pool.
-        service.control.inventory.reconcile().await?;
-        plan.read_state(service.control.core.state());
-        Ok(())
-    }
 }
 
 impl Call for messages::ListVolumesRequest {
@@ -194,15 +178,6 @@ impl Call for messages::SetVolumeRequest {
     async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
         Ok(service.control.core.primary_of(&self.name))
     }
-
-    async fn prepare(
-        &self,
-        service: &ManagementService,
-        _: &Caller,
-        input: &mut Input,
-    ) -> Result<(), Refusal> {
-        service.gather_pools(input, self.reserved_bytes.unwrap_or(0)).await
-    }
 }
 
 /// Recovery points and deleted volumes give way to a quota or a reservation, and only administrators may destroy them.
@@ -320,47 +295,32 @@ impl Call for messages::SetVolumeHomeRequest {
 impl Call for messages::ForcePrimaryRequest {
     const ROUTES: &[Route] = &[post("/volumes/{name}/force-primary")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::REMOVES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("force primary {} --on {}", self.name, self.node))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let node = service.known(&request.get_ref().node)?;
-        service
-            .route(request, |_| node.clone(), |message| service.control.volumes.force_primary(message))
-            .await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.known(&self.node)
     }
 }
 
 impl Call for messages::AdoptVolumesRequest {
     const ROUTES: &[Route] = &[post("/pool/adopt-volumes")];
     const ROLE: Role = Role::Administrator;
-    const PURPOSE: Option<Purpose> = Some(Purpose::PROMOTES);
+    const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
         audited(format!("volume adopt {}", self.name))
     }
 
-    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        let other = service.named(&request, &request.get_ref().node).await?;
-        forward_or(other, request.into_inner(), |message| service.control.volumes.adopt_volumes(message))
-            .await
+    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
+        service.known(&self.node)
     }
 }
 
 impl ManagementService {
-    /// What a plan needs to check a reservation.
-    async fn gather_pools(&self, input: &mut Input, reserved_bytes: u64) -> Result<(), Refusal> {
-        if reserved_bytes > 0 {
-            input.other_pool = self.other_pool().await;
-            input.report = self.control.data_plane.report().await?;
-            input.outlook = self.control.data_plane.outlook();
-        }
-        Ok(())
-    }
-
     /// Answers for a new volume once hosts can use it through both nodes.
     pub(super) async fn when_usable(&self, created: Response<messages::Volume>) -> Answer<messages::Volume> {
         let messages::Volume { name, id, primary, mirrored, .. } = created.get_ref();

@@ -200,9 +200,16 @@ impl Links {
             return Err(FailureKind::Link.because(message!("remote-not-connected")));
         };
         let mut client = self.client(&(name.clone(), remote.key.clone(), address.clone())).await?;
-        let (outgoing, frames) = channel();
-        let incoming = client.send(frames).await.map_err(|error| failure(address, &error))?;
-        Ok(link(outgoing, incoming.into_inner()))
+        let mut open = async || {
+            let (outgoing, frames) = channel();
+            client.send(frames).await.map(|incoming| link(outgoing, incoming.into_inner()))
+        };
+        let opened = match open().await {
+            // The channel learns only from this that the remote has closed its connection, and then makes a new one.
+            Err(error) if error.code() == Code::Cancelled => open().await,
+            opened => opened,
+        };
+        opened.map_err(|error| failure(address, &error))
     }
 
     async fn client(&self, target: &Target) -> Result<ReplicationClient<Channel>, Failure> {

@@ -2,7 +2,6 @@
 //! nor management.
 
 pub(crate) mod links;
-mod policy_groups;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,13 +21,12 @@ use gemel_cluster::name::{NodeName, RemoteName, VolumeName};
 use gemel_cluster::state::replication::ReplicationCommand;
 use gemel_cluster::state::third_site::SwitchPhase;
 use gemel_cluster::state::{Command, ControlState, Rejection};
-use gemel_control::control::gate::Delegation;
 use gemel_control::control::{Control, Refusal, ServedVolume};
 use gemel_message::message;
+use gemel_plan::replication::policy_groups;
 use gemel_replication::{
     Event, Failure, FailureKind, Link, PolicyGroup, Pressure, Replicator, Site, Snapshot,
 };
-use gemel_rpc::intent;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{
     CloneVolumeRequest, CreateSnapshotGroupRequest, DeleteVolumeRequest, ListSnapshotsRequest,
@@ -78,19 +76,15 @@ type Job = Box<dyn FnOnce(NodeReplicator) + Send>;
 pub(crate) struct ReplicationHandle(std::sync::OnceLock<mpsc::WeakSender<Job>>);
 
 impl ReplicationHandle {
-    /// Runs `work` on the thread. It completes even if the caller does not wait, unless it is a dry run.
+    /// Runs `work` on the thread. It completes even if the caller does not wait.
     pub(crate) async fn call<T: Send + 'static, F: Future<Output = Result<T, Failure>> + 'static>(
         &self,
         work: impl FnOnce(NodeReplicator) -> F + Send + 'static,
     ) -> Result<T, Refusal> {
-        let (delegation, is_dry_run) = (Delegation::current(), intent::is_dry_run());
-        let (mut reply, answer) = oneshot::channel();
+        let (reply, answer) = oneshot::channel();
         let job = move |replicator: NodeReplicator| {
             spawn_local(async move {
-                tokio::select! {
-                    result = delegation.around(work(replicator.clone())) => drop(reply.send(result)),
-                    () = reply.closed(), if is_dry_run => {}
-                }
+                let _ = reply.send(work(replicator.clone()).await); // the caller may have left
                 replicator.start_due_work();
             });
         };
@@ -101,9 +95,13 @@ impl ReplicationHandle {
         Ok(answer.await.map_err(|_| stopped())??)
     }
 
+    /// Has the replicator start what a commit has made due.
+    pub(crate) async fn wake(&self) -> Result<(), Refusal> {
+        self.call(async |_| Ok(())).await
+    }
+
     /// Opens the replication port, and returns its addresses.
     pub(crate) async fn listen(&self) -> Result<Vec<SocketAddr>, Refusal> {
-        intent::before_change().await;
         self.call(async |replicator| Ok(replicator.site().links.start_listening().await?)).await
     }
 
@@ -232,7 +230,8 @@ impl Site for NodeSite {
     }
 
     async fn in_use(&self, volumes: &BTreeSet<VolumeId>) -> Result<BTreeSet<VolumeId>, Failure> {
-        let mut used = self.service.with_sessions(volumes).await.map_err(|error| failure(&error))?;
+        let sessions = self.service.count_sessions(volumes).await.map_err(|error| failure(&error))?;
+        let mut used = BTreeSet::from_iter(sessions.into_keys());
         self.state(|state| {
             used.extend(
                 volumes
@@ -271,7 +270,7 @@ impl Site for NodeSite {
     async fn room(&self, remote: &RemoteName) -> Result<u64, Failure> {
         let measure = async || {
             let is_peer_up = self.service.reachable_others().next().is_some();
-            let peer = if is_peer_up { self.service.other_pool().await } else { None };
+            let peer = if is_peer_up { self.service.peer_pool().await } else { None };
             self.control.remotes.room_for(remote, peer).await
         };
         let (began, mut room) = (std::time::Instant::now(), measure().await?);
@@ -290,10 +289,6 @@ impl Site for NodeSite {
 
     async fn pressure(&self, id: VolumeId, acted_on: Option<Pressure>) -> Pressure {
         self.control.remotes.space_pressure(id, acted_on).await
-    }
-
-    async fn before_remote_change(&self) {
-        intent::before_change().await;
     }
 
     fn routes(&self, remote: &RemoteName) -> usize {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::Refusal;
 use super::core::Core;
-use super::gate::aside;
 use super::secrets::Secrets;
 use crate::disk_errors::DiskErrors;
 use crate::opaque::Opaque;
@@ -119,8 +118,7 @@ impl DataPlane {
             let secrets = self.secrets.clone();
             Arc::new(move |state: &ControlState| secrets.chap_rules(state)) as ChapSource
         });
-        // The data plane follows the state anyway, so no dry run ends here.
-        let followed = aside(self.engine.start(|reply| Request::CatchUp(state, source, reply))).await?;
+        let followed = self.engine.start(|reply| Request::CatchUp(state, source, reply)).await?;
         *sent() = Some(chap);
         Ok(followed.await.map_err(|_| EngineError::Ended)??)
     }

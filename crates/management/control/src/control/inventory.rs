@@ -5,20 +5,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::Refusal;
 use super::core::Core;
 use super::data_plane::DataPlane;
-use super::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::VolumeKind;
 use gemel_cluster::state::recovery::{Inventory, StoredVolume, VolumeLabel};
-use gemel_cluster::state::volume::{MAX_VOLUME_BYTES, Redundancy, SectorSize, VolumeRecord};
+use gemel_cluster::state::volume::{MAX_VOLUME_BYTES, Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
 use gemel_model::conditions::troubles::{Trouble, volumes_found};
 use gemel_node::engine::Request;
-use gemel_rpc::management as messages;
+use gemel_plan::volumes::adoption::name_of;
 
 /// What this node's pool held when it was compared with the control state.
 pub struct PoolInventory {
@@ -38,10 +38,6 @@ impl PoolInventory {
     /// Reports the pool to the cluster, if it has not been reported since startup or a volume in recovery is waiting
     /// for it.
     pub async fn reconcile(&self) -> Result<(), Refusal> {
-        super::gate::aside(self.report_if_due()).await
-    }
-
-    async fn report_if_due(&self) -> Result<(), Refusal> {
         let is_first = self.found.lock().is_none();
         let is_due = self.core.look(|state| {
             let is_awaited = state
@@ -180,61 +176,6 @@ impl PoolInventory {
         Ok(())
     }
 
-    /// The labels under which the requested volumes will be recorded, origins before their clones.
-    pub(super) fn plan_adoption(
-        &self,
-        state: &ControlState,
-        request: &messages::AdoptVolumesRequest,
-    ) -> Result<Vec<(VolumeId, VolumeLabel)>, Refusal> {
-        let found = self.unadopted(state);
-        let is_wanted = |(id, stored): &&(VolumeId, StoredVolume)| {
-            request.name.is_empty() || name_of(*id, stored) == request.name
-        };
-        let wanted: Vec<_> = found.iter().filter(is_wanted).collect();
-        if wanted.is_empty() {
-            let message = match request.name.as_str() {
-                "" => message!("adopt-nothing-found", node = self.core.node),
-                volume => message!("adopt-volume-not-found", node = self.core.node, volume),
-            };
-            return Err(Refusal::NotFound(message));
-        }
-        if wanted.len() > 1 && (!request.new_name.is_empty() || request.size_bytes > 0) {
-            return Err(Refusal::Invalid(message!("adopt-options-need-one-volume")));
-        }
-        let mut adoptions: Vec<(VolumeId, VolumeLabel)> = Vec::new();
-        for (id, stored) in wanted {
-            let name = name_of(*id, stored);
-            let is_adopted = |origin: VolumeId| {
-                state.volume_by_id(origin).is_some() || adoptions.iter().any(|(id, _)| *id == origin)
-            };
-            if stored.copy.origin.as_ref().is_some_and(|origin| !is_adopted(origin.volume)) {
-                return Err(Refusal::Impossible(message!("adopt-origin-first", volume = name)));
-            }
-            let mut label =
-                stored.label.clone().map_or_else(|| new_label(state, *id, stored, request.size_bytes), Ok)?;
-            label.size_bytes = label.size_bytes.max(request.size_bytes);
-            if !request.new_name.is_empty() {
-                label.name = request.new_name.parse()?;
-            }
-            if state.volume(&label.name).is_some() {
-                return Err(Refusal::Exists(message!("adopt-name-taken", taken = label.name, volume = name)));
-            }
-            if self.core.quorum().is_none() {
-                if stored.copy.is_partial {
-                    return Err(Refusal::Impossible(message!("adopt-copy-incomplete", volume = name)));
-                }
-                label.redundancy = Redundancy::Local;
-            }
-            adoptions.push((*id, label));
-        }
-        Ok(adoptions)
-    }
-
-    /// Whether the pool recorded the name and size of a volume that was found in it.
-    pub(super) fn has_label(&self, id: VolumeId) -> bool {
-        self.found.lock().iter().flatten().any(|(found, stored)| *found == id && stored.label.is_some())
-    }
-
     /// The volumes in the pool that have no record.
     pub(super) fn trouble(&self, state: &ControlState) -> Option<Trouble> {
         let found = self.unadopted(state);
@@ -246,7 +187,7 @@ impl PoolInventory {
         })
     }
 
-    fn unadopted(&self, state: &ControlState) -> Vec<(VolumeId, StoredVolume)> {
+    pub(super) fn unadopted(&self, state: &ControlState) -> Vec<(VolumeId, StoredVolume)> {
         let found = self.found.lock().clone().unwrap_or_default();
         found.into_iter().filter(|(id, _)| !state.knows_volume(*id)).collect()
     }
@@ -261,32 +202,4 @@ fn replaced_by<'a>(state: &'a ControlState, label: &VolumeLabel) -> Option<&'a V
 fn replaced_name(record: &VolumeRecord) -> Option<VolumeName> {
     let (name, number) = (record.name.as_str(), record.id.0);
     (1..=name.len()).rev().find_map(|end| format!("{}.replaced-{number}", &name[..end]).parse().ok())
-}
-
-fn name_of(id: VolumeId, stored: &StoredVolume) -> String {
-    stored.label.as_ref().map_or_else(|| format!("volume-{}", id.0), |label| label.name.to_string())
-}
-
-/// A label for a volume that was written by a release without labels.
-fn new_label(
-    state: &ControlState,
-    id: VolumeId,
-    stored: &StoredVolume,
-    size_bytes: u64,
-) -> Result<VolumeLabel, Refusal> {
-    let name = name_of(id, stored);
-    if size_bytes == 0 {
-        return Err(Refusal::Invalid(message!("adopt-size-required", volume = name)));
-    }
-    Ok(VolumeLabel {
-        name: name.parse()?,
-        uuid: state.derived_uuid(id),
-        created_unix_ms: now_ms(),
-        size_bytes,
-        sector: SectorSize::Emulated512,
-        redundancy: if stored.is_replica { Redundancy::Mirrored } else { Redundancy::Local },
-        revision: 0,
-        origin: None,
-        target: None,
-    })
 }

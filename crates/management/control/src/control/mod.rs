@@ -13,7 +13,7 @@ mod core;
 mod data_plane;
 pub(crate) mod disks;
 mod follow;
-pub mod groups;
+mod groups;
 mod hosts;
 mod imports;
 mod inventory;
@@ -41,21 +41,17 @@ mod volumes;
 use std::sync::Arc;
 use std::time::Instant;
 
-pub use self::commit::Review;
-pub use self::core::gate;
+pub use self::commit::{Review, Terms};
 pub use self::data_plane::CATCH_UP_TIMEOUT;
 pub use self::hosts::portals::{host_and_port, usable_portals};
+pub use self::imports::Allowance;
 pub use self::imports::streams as images;
 pub use self::machine::{check_cluster, check_names};
 pub use self::members::portals::OwnPortals;
 pub use self::monitor::Monitor;
 pub use self::monitor::checks::grade;
-pub use self::operation::stopping::StopProgress;
 pub use self::refusal::{random_failed, status};
-pub use self::remotes::checked_addresses;
 pub use self::remotes::replicas::ServedVolume;
-pub use self::volumes::mirroring::OtherCopy;
-pub use self::volumes::retained::retained_name;
 pub use gemel_model::conditions::next_loss::NextLoss;
 pub use gemel_model::conditions::quotas;
 pub use gemel_node::volume_spec::volume_spec;
@@ -165,6 +161,8 @@ impl Control {
             core: core.clone(),
             data_plane: data_plane.clone(),
             secrets: secrets.clone(),
+            disks: disks.clone(),
+            inventory: inventory.clone(),
             snapshots: snapshots.clone(),
             has_floating_addresses: config.floating.is_some(),
         });
@@ -185,16 +183,15 @@ impl Control {
             core: core.clone(),
             data_plane: data_plane.clone(),
             snapshots: snapshots.clone(),
+            commits: commits.clone(),
             volumes: volumes.clone(),
         });
         let imports = Arc::new(Imports::new(&core, &data_plane, &snapshots, &volumes));
-        let retention = Arc::new(Retention::new(&core, &data_plane, &snapshots, &volumes, &imports));
+        let retention = Arc::new(Retention::new(&core, &data_plane, &snapshots, &volumes));
         let migrations = Arc::new(Migrations::new(
             core.clone(),
             data_plane.clone(),
             secrets.clone(),
-            inventory.clone(),
-            volumes.clone(),
             verifications.clone(),
             config,
         ));

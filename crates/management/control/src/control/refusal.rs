@@ -16,7 +16,7 @@ pub fn status(refusal: Refusal) -> Status {
         Refusal::Impossible(message) | Refusal::Unknown(message) => (Code::FailedPrecondition, message),
         Refusal::Stale(message) | Refusal::Elsewhere(message) => (Code::Aborted, message),
         Refusal::Silent(message) => (Code::Unavailable, message),
-        Refusal::Broken(message) => (Code::Internal, message),
+        Refusal::Broken(message) | Refusal::Unanswered(message) => (Code::Internal, message),
     };
     error::status(category, message)
 }

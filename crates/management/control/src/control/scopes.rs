@@ -13,7 +13,6 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::scope::{Claim, Scope, ScopeCommand, Usage};
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
-use gemel_rpc::intent;
 
 /// The space of the other node's local volumes.
 pub type PeerUsage = BTreeMap<VolumeId, Usage>;
@@ -45,9 +44,10 @@ impl Scopes {
         scope: &Scope,
         need: Need,
         peer: impl Future<Output = PeerUsage>,
+        is_dry_run: bool,
     ) -> Result<Option<u64>, Refusal> {
         let existing = if let Need::Again(volume, _) = &need { Some(volume.clone()) } else { None };
-        match self.claim(scope, need, peer).await {
+        match self.claim(scope, need, peer, is_dry_run).await {
             Err(_) if existing.is_some_and(|volume| self.core.record_of(&volume).is_ok()) => Ok(None),
             claimed => claimed,
         }
@@ -58,6 +58,7 @@ impl Scopes {
         scope: &Scope,
         need: Need,
         peer: impl Future<Output = PeerUsage>,
+        is_dry_run: bool,
     ) -> Result<Option<u64>, Refusal> {
         let (volume, size_bytes, origin) = match need {
             Need::Ownership(_) => return Ok(None),
@@ -72,7 +73,7 @@ impl Scopes {
         let id = getrandom::u64().map_err(random_failed)?;
         let claim = Claim { scope: scope.clone(), volume, size_bytes, unix_ms: now_ms() };
         let command = Command::Scopes(ScopeCommand::Claim { id, claim, snapshot_bytes });
-        if intent::is_dry_run() {
+        if is_dry_run {
             self.core.check(command)?;
             return Ok(None);
         }

@@ -16,7 +16,7 @@ use gemel_cluster::name::InitiatorName;
 use gemel_cluster::sealing::{SealingKey, UnsealError};
 use gemel_cluster::state::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
 use gemel_cluster::state::secret::SecretWithContext;
-use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
+use gemel_cluster::state::{ClusterUuid, Command, ControlState};
 use gemel_message::{Message, message};
 use gemel_node::engine::{ChapCredential, ChapRule, Credentials};
 use gemel_peer::sealing::seal;
@@ -68,33 +68,6 @@ impl Secrets {
         let path =
             self.authority.as_ref().map(|(directory, _)| directory.join(CA_KEY_NAME)).unwrap_or_default();
         message!("secrets-ca-key-missing", path = path.display())
-    }
-
-    /// Applies a command that sets secrets, sealed, in one batch with `first`, which has none. It is not checked against one that
-    /// the other node receives at the same time.
-    pub(super) async fn apply_secret_after(
-        &self,
-        first: Vec<Command>,
-        mut command: Command,
-    ) -> Result<Vec<Outcome>, Refusal> {
-        let batch = |command| match first.is_empty() {
-            true => command,
-            false => Command::Batch([first.clone(), vec![command]].concat()),
-        };
-        if self.core.quorum().is_some() {
-            // Sealed secrets cannot be compared, so validate the command here, on a copy of the state with all secrets
-            // opened.
-            let open = |placed: SecretWithContext<'_>| {
-                // A secret that cannot be opened differs from every other one.
-                let _ = self.open(placed);
-            };
-            let mut opened = self.core.state().with_secrets(open);
-            if opened.apply(opened.applied_index() + 1, batch(command.clone()))? == Outcome::Unchanged {
-                return Ok(vec![Outcome::Unchanged]);
-            }
-            command.seal_secrets(|placed| self.seal(placed))?;
-        }
-        self.core.apply(vec![batch(command)]).await
     }
 
     /// Seals the secrets that an older release left in clear text. If the other node does so at the same time, the

@@ -20,7 +20,7 @@ use gemel_node::engine::{
 };
 use gemel_node::event_log::{self, EventWriter};
 use gemel_node::internal_requests::PoolOutlook;
-use gemel_plan::{Caller, Plan, Planner};
+use gemel_plan::{Plan, Planner};
 use gemel_rpc::management::{self as messages, Health, VolumeState};
 use gemel_store_api::pool::TierPolicy;
 use gemel_volume::SnapshotError;
@@ -208,25 +208,6 @@ fn empty_pool() -> Inventory {
 }
 
 #[test]
-fn an_expansion_says_whether_the_other_pool_limits() {
-    on_a_node(async |control| {
-        for (capacity_bytes, limiting) in [(1000, ("b", 1000)), (1990, ("", 0)), (3000, ("", 0))] {
-            let peer = messages::Pool { node: "b".to_owned(), capacity_bytes, ..Default::default() };
-            let plan = control.disks.expand_pool(Default::default(), Some(peer)).await.unwrap();
-            assert_eq!((plan.limiting_node.as_str(), plan.limiting_capacity_bytes), limiting);
-        }
-    });
-}
-
-#[test]
-fn paths_must_be_absolute() {
-    on_a_node(async |control| {
-        let request = messages::ExpandPoolRequest { paths: vec!["sdb".to_owned()], ..Default::default() };
-        assert!(matches!(control.disks.expand_pool(request, None).await, Err(Refusal::Invalid(_))));
-    });
-}
-
-#[test]
 fn a_tier_policy_reaches_the_data_plane_even_without_a_fast_tier() {
     let policies = on_a_node(async |control| {
         let (name, tier) = ("data".to_owned(), "ssd".to_owned());
@@ -297,20 +278,19 @@ fn volumes_are_opened_and_freed_although_their_callers_have_left() {
 #[test]
 fn a_plan_is_made_again_if_the_configuration_has_changed_meanwhile() {
     on_a_node(async |control| {
-        let attempts = &std::cell::Cell::new(0);
-        let create = |mut plan: Plan| async move {
-            if attempts.replace(attempts.get() + 1) == 0 {
-                control.core.apply(vec![create_data()]).await.unwrap();
-            }
+        let is_overtaken = std::sync::atomic::AtomicBool::new(false);
+        let create = |plan: &mut Plan| {
             // The same command would be accepted in either state.
             let name = format!("after-{}", plan.state().volumes().count());
-            let request = messages::CreateVolumeRequest { name, size_bytes: 1 << 30, ..Default::default() };
-            let outcome = request.plan(&mut plan);
-            (plan, outcome)
+            messages::CreateVolumeRequest { name, size_bytes: 1 << 30, ..Default::default() }.plan(plan)?;
+            if !is_overtaken.swap(true, std::sync::atomic::Ordering::Relaxed) {
+                futures::FutureExt::now_or_never(control.core.apply(vec![create_data()])).unwrap().unwrap();
+            }
+            Ok(())
         };
-        control.commits.run(&Caller::NODE, None, create).await.unwrap();
+        control.commits.carry_out(create).await.unwrap();
         let names = Vec::from_iter(control.core.state().volumes().map(|record| record.name.to_string()));
-        assert_eq!((attempts.get(), names), (2, vec!["data".to_owned(), "after-1".to_owned()]));
+        assert_eq!(names, ["data", "after-1"]);
     });
 }
 

@@ -22,6 +22,8 @@ use gemel_node::config::ups::UpsConfig;
 use gemel_node::event_log::EventReporter;
 use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_node::upsd::{Reading, UpsdError};
+use gemel_plan::{Caller, Planner};
+use gemel_rpc::management::ShutdownClusterRequest;
 use gemel_rpc::management::{self as messages, GetStatusRequest, ShutdownNodeRequest};
 use gemel_rpc::time::show_duration;
 use gemel_service::notify;
@@ -237,7 +239,11 @@ impl Power {
             Step::StopAlone => self.stop_alone(true, message!("power-stop-alone")),
             Step::StopBoth => {
                 self.report_stop(message!("power-stop-both"));
-                let stopped = cluster_stop::run(&self.control, self.others.as_deref(), is_late, true).await;
+                let mut plan = self.control.commits.begin(Caller::NODE);
+                let stopped = match (ShutdownClusterRequest { force: is_late }).plan(&mut plan) {
+                    Ok(_) => cluster_stop::run(&self.control, self.others.as_deref(), is_late, true).await,
+                    Err(refusal) => Err(crate::control::status(refusal)),
+                };
                 if let Err(status) = &stopped {
                     self.report_stop(message!(
                         "power-stop-both-failed",
@@ -268,12 +274,15 @@ impl Power {
 
     fn stop_alone(&mut self, force: bool, message: Message) -> bool {
         let request = ShutdownNodeRequest { force, power: true, ..ShutdownNodeRequest::default() };
-        let stopped = self.control.operation.shutdown(&request);
-        match &stopped {
-            Ok(()) => self.report_stop(message),
-            Err(refusal) => self.report_stop(message!("power-stop-delayed", refusal)),
+        let (state, node) = (self.control.core.state(), self.control.core.node());
+        if let Some(volumes) = gemel_plan::cluster::only_in_sync_on(&state, node).filter(|_| !force) {
+            let refusal = message!("shutdown-not-in-sync", node, volumes);
+            self.report_stop(message!("power-stop-delayed", refusal));
+            return false;
         }
-        stopped.is_ok()
+        self.control.operation.shutdown(&request);
+        self.report_stop(message);
+        true
     }
 
     fn report_stop(&mut self, message: Message) {

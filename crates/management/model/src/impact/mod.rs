@@ -201,6 +201,8 @@ pub struct Purpose {
     pub intends: &'static [Effect],
     /// The losses that its description announces. It goes ahead, and names them.
     pub accepts: &'static [Effect],
+    /// Whether it goes ahead although other volumes give way to it.
+    pub may_shed: bool,
 }
 
 /// What happens to a call that has a consequence.
@@ -218,7 +220,7 @@ impl Purpose {
     /// A call that is meant to take nothing away.
     pub const HARMLESS: Self = Self::to(&[]);
     /// A call that removes, stops or disconnects something, and has a confirmation of its own where that is needed.
-    pub const REMOVES: Self = Self::to(&Effect::ALL);
+    pub const REMOVES: Self = Self { may_shed: true, ..Self::to(&Effect::ALL) };
     /// A call that removes a lost member. The volumes that only it has are not its purpose.
     pub const REMOVES_MEMBER: Self = Self::to(&[
         Effect::DeletedVolume,
@@ -249,19 +251,19 @@ impl Purpose {
     pub const SETS_PROTECTION: Self = Self::to(&[Effect::RecoveryPoints, Effect::Protection]);
     /// A call that assigns a name or a quota, to which a deleted volume of that name or the volume's own recovery points give way.
     pub const ASSIGNS: Self =
-        Self { intends: &[], accepts: &[Effect::DeletedVolume, Effect::RecoveryPoints, Effect::Space] };
+        Self { accepts: &[Effect::DeletedVolume, Effect::RecoveryPoints, Effect::Space], ..Self::HARMLESS };
     /// A call that changes who may access what. It names the hosts that lose a volume.
-    pub const SETS_ACCESS: Self = Self { intends: &[], accepts: &[Effect::HostPath] };
+    pub const SETS_ACCESS: Self = Self { accepts: &[Effect::HostPath], ..Self::HARMLESS };
 
     /// A call that makes replicas the volumes in use. It withdraws a rehearsal's clones, and must work after any disaster.
-    pub const PROMOTES: Self = Self { accepts: &Effect::ALL, ..Self::SETS_PROTECTION };
+    pub const PROMOTES: Self = Self { accepts: &Effect::ALL, may_shed: true, ..Self::SETS_PROTECTION };
 
     /// A call that replaces the contents of volumes. It waits or fails by itself if they do not fit.
-    pub const RESTORES: Self = Self { intends: &[Effect::Data], accepts: &[Effect::Space] };
+    pub const RESTORES: Self = Self { accepts: &[Effect::Space], ..Self::to(&[Effect::Data]) };
 
     /// A call that is meant to have these effects.
     pub const fn to(intends: &'static [Effect]) -> Self {
-        Self { intends, accepts: &[] }
+        Self { intends, accepts: &[], may_shed: false }
     }
 
     /// Whether no consequence could stop it, or be named in its reply.
@@ -276,7 +278,7 @@ impl Purpose {
             consequence.case,
             Case::PurgedForSpace(_) | Case::PointsShed(_) | Case::Overfull(..) | Case::LeftSnapshotsExpire
         );
-        let is_unasked = is_incidental && !self.intends_all() && self.accepts != Effect::ALL;
+        let is_unasked = is_incidental && !self.may_shed;
         match is_unasked || consequence.case == Case::Widened {
             true => Verdict::Stops,
             false => self.verdict_on(consequence.effect()),

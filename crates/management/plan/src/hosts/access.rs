@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use super::{check_duplicates, check_widening};
-use crate::plan::gathered;
 use crate::volumes::identity;
 use crate::{Plan, Planner, Refusal};
 use gemel_base::nqn::is_nqn;
@@ -183,6 +182,8 @@ fn export(plan: &mut Plan, volume: &str, snapshot: &str) -> Result<VolumeName, R
         return Ok(known);
     }
     let (origin, stem) = (plan.served_volume(volume)?, export_name(volume, snapshot));
+    let found = crate::snapshots::named(plan, &origin, snapshot)?;
+    plan.check_fits(found.clone())?;
     let is_free = |name: &String| state.volumes().all(|record| record.name.as_str() != name);
     let mut names = std::iter::once(stem.clone()).chain((2..).map(|number| format!("{stem}-{number}")));
     let name: VolumeName = names.find(is_free).unwrap_or_default().parse()?;
@@ -190,7 +191,7 @@ fn export(plan: &mut Plan, volume: &str, snapshot: &str) -> Result<VolumeName, R
         name: name.clone(),
         origin: origin.id,
         expected_epoch: origin.epoch,
-        snapshot: gathered(plan.input.snapshot.as_ref())?.version,
+        snapshot: found.version,
         snapshot_name: snapshot.to_owned(),
         created_unix_ms: plan.facts.now_ms,
     })?;

@@ -17,6 +17,7 @@ use gemel_model::conditions::MAX_HOST_ALERTS;
 use gemel_rpc::management as messages;
 
 impl Planner for messages::SetChapRequest {
+    const READS_SECRETS: bool = true;
     const CHANGES_ACCESS: bool = true;
     type Outcome = messages::SetChapResponse;
 
@@ -54,6 +55,7 @@ impl Planner for messages::SetChapRequest {
 }
 
 impl Planner for messages::ClearChapRequest {
+    const READS_SECRETS: bool = true;
     const CHANGES_ACCESS: bool = true;
     type Outcome = messages::ClearChapResponse;
 
@@ -98,8 +100,8 @@ pub(super) fn apply_keeping_credentials(plan: &mut Plan, command: Command) -> Re
             // It cannot connect with the iSCSI secret of its host or group.
             plan.warn([message!("chap-secret-not-a-key", initiator, owner)]);
         }
-        if let Some(sessions) = plan.input.sessions.get(initiator.as_str())
-            && old.is_some_and(|(_, old)| old != chap)
+        if old.is_some_and(|(_, old)| old != chap)
+            && let Some(sessions) = plan.connections()?.get(initiator.as_str())
         {
             kept.insert((*initiator).clone(), sessions.clone());
         }

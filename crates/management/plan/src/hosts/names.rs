@@ -17,6 +17,7 @@ use gemel_model::impact::Purpose;
 use gemel_rpc::management as messages;
 
 impl Planner for messages::ChangeHostRequest {
+    const READS_SECRETS: bool = true;
     const PURPOSE: Purpose = Purpose::SETS_ACCESS;
     const CHANGES_ACCESS: bool = true;
     type Outcome = HostName;
@@ -48,6 +49,7 @@ impl Planner for messages::ChangeHostRequest {
 }
 
 impl Planner for messages::RemoveHostRequest {
+    const READS_SECRETS: bool = true;
     const PURPOSE: Purpose = Purpose::REMOVES;
     const CHANGES_ACCESS: bool = true;
     type Outcome = messages::RemoveHostResponse;
@@ -63,6 +65,7 @@ impl Planner for messages::RemoveHostRequest {
 }
 
 impl Planner for messages::ChangeHostGroupRequest {
+    const READS_SECRETS: bool = true;
     const PURPOSE: Purpose = Purpose::SETS_ACCESS;
     const CHANGES_ACCESS: bool = true;
     type Outcome = HostGroupName;
@@ -90,6 +93,7 @@ impl Planner for messages::ChangeHostGroupRequest {
 }
 
 impl Planner for messages::RemoveHostGroupRequest {
+    const READS_SECRETS: bool = true;
     const PURPOSE: Purpose = Purpose::REMOVES;
     const CHANGES_ACCESS: bool = true;
     type Outcome = messages::RemoveHostGroupResponse;

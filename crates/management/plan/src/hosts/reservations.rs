@@ -21,7 +21,7 @@ impl Planner for ClearReservationsRequest {
 
     fn plan(&self, plan: &mut Plan) -> Result<Clearing, Refusal> {
         let record = plan.served_volume(&self.volume)?;
-        if of(&plan.state(), &plan.input.report, &record).is_none() {
+        if of(&plan.state(), &*plan.report_in_time()?, &record).is_none() {
             return Ok(Clearing(None));
         }
         plan.note(message!("reservations-clear-plan", volume = self.volume));

@@ -30,7 +30,7 @@ impl Planner for messages::SetPolicyRequest {
             Some(rules) if self.existing => rules,
             Some(PolicyRules { time_zone, .. }) => PolicyRules { time_zone, ..PolicyRules::default() },
             None => PolicyRules {
-                time_zone: plan.input.time_zone.clone().unwrap_or_else(|| "UTC".to_owned()),
+                time_zone: plan.time_zone()?.unwrap_or_else(|| "UTC".to_owned()),
                 ..PolicyRules::default()
             },
         };

@@ -1,17 +1,24 @@
 //! Volumes: creating, resizing, renaming, undeleting, purging and detaching them.
 
+pub mod adoption;
+pub mod clones;
+pub mod deletion;
+pub mod mirroring;
 pub mod placement;
 mod protection;
+pub mod rebalance;
 pub mod settings;
 
 use crate::{Plan, Planner, Refusal};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::deletion::RETIRED_LABEL;
+use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, argument, message};
 use gemel_model::impact::{Effect, Purpose};
+use gemel_replication::all;
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::show_seconds;
@@ -25,6 +32,21 @@ pub struct NewVolume {
 
 /// The pool has to free a volume before the call is answered.
 pub struct Purged;
+
+pub struct ChangedVolumes {
+    pub deleted: Vec<messages::DeleteVolumeResponse>,
+    pub changed: Vec<VolumeId>,
+}
+
+/// The call answers with the allocation of this volume.
+pub struct Formatted(pub VolumeName);
+
+/// A verification to start or to cancel.
+pub struct Verify {
+    pub record: std::sync::Arc<VolumeRecord>,
+    pub is_cancelled: bool,
+    pub is_background: bool,
+}
 
 impl Planner for messages::CreateVolumeRequest {
     // With `if_not_exists`, it changes the settings of an existing volume.
@@ -52,6 +74,7 @@ impl Planner for messages::CreateVolumeRequest {
             settings::change(plan, &known, &settings)?;
             return Ok(NewVolume { id: known.id, is_created: false });
         }
+        plan.await_inventory()?;
         let created_unix_ms = plan.facts.now_ms;
         let create = Command::CreateVolume {
             name: name.clone(),
@@ -149,6 +172,57 @@ impl Planner for messages::PurgeVolumeRequest {
     }
 }
 
+impl Planner for messages::ChangeVolumesRequest {
+    const PURPOSE: Purpose = messages::SetVolumeRequest::PURPOSE;
+    type Outcome = ChangedVolumes;
+
+    fn plan(&self, plan: &mut Plan) -> Result<ChangedVolumes, Refusal> {
+        if !self.deletions.is_empty() && !self.settings.is_empty() {
+            return Err(conflict("deletions", "settings"));
+        }
+        if !self.deletions.is_empty() {
+            plan.purpose = messages::DeleteVolumeRequest::PURPOSE;
+        }
+        let deleted = deletion::delete_all(plan, &self.deletions)?;
+        Ok(ChangedVolumes { deleted, changed: all(self.settings.iter().map(|request| request.plan(plan)))? })
+    }
+}
+
+impl Planner for messages::SetFormattingRequest {
+    type Outcome = Formatted;
+
+    fn plan(&self, plan: &mut Plan) -> Result<Formatted, Refusal> {
+        let volume = plan.served_volume(&self.name)?.name.clone();
+        let owner = || format!("host:{}", self.host.trim_start_matches("host:")).parse();
+        let owner = (!self.host.is_empty()).then(owner).transpose()?;
+        match owner.is_some().then(|| plan.allocation(volume.clone())).transpose()? {
+            Some(messages::Allocation { formatting: true, .. }) => plan.confirm_state(),
+            Some(messages::Allocation { blank: false, .. }) => {
+                return Err(Refusal::Impossible(message!("volume-not-blank", volume)));
+            }
+            _ => drop(
+                plan.apply(Command::Hosts(HostCommand::SetFormatting { volume: volume.clone(), owner }))?,
+            ),
+        }
+        Ok(Formatted(volume))
+    }
+}
+
+impl Planner for messages::VerifyVolumeRequest {
+    const IS_ORDERED: bool = false;
+    type Outcome = Verify;
+
+    fn plan(&self, plan: &mut Plan) -> Result<Verify, Refusal> {
+        let record = plan.volume(&self.name)?;
+        // Only one in the background may have to wait from the start.
+        match gemel_jobs::verification::obstacle(&plan.state(), &record) {
+            Some(wait) if !self.cancel && !self.background => return Err(Refusal::Impossible(wait.reason)),
+            _ => plan.act(None),
+        }
+        Ok(Verify { record, is_cancelled: self.cancel, is_background: self.background })
+    }
+}
+
 impl Planner for messages::DetachCloneRequest {
     type Outcome = VolumeId;
 
@@ -178,6 +252,9 @@ pub fn resize(plan: &mut Plan, name: &str, size_bytes: u64, may_shrink: bool) ->
     if plan.apply(Command::ResizeVolume { name: record.name.clone(), size_bytes, may_shrink })? {
         let (from, to) = (show_size(record.size_bytes), show_size(size_bytes));
         plan.log("volume-resized", message!("volume-resized", volume = name, from, to));
+    }
+    if size_bytes > record.size_bytes {
+        plan.prepare_growth(record.id, size_bytes)?;
     }
     // Also without a change: this may repeat a request that was interrupted.
     plan.await_pool(record.id);
@@ -240,7 +317,7 @@ pub fn has_copy(record: &VolumeRecord, node: &gemel_cluster::name::NodeName) -> 
 }
 
 /// Adds a command that gives a volume this name. A deleted volume that has it is renamed, so that it can still be restored.
-fn take_name(plan: &mut Plan, name: &VolumeName, command: Command) -> Result<bool, Refusal> {
+pub(crate) fn take_name(plan: &mut Plan, name: &VolumeName, command: Command) -> Result<bool, Refusal> {
     let namesake = plan.state().deleted_volume(name).map(|record| record.id);
     let is_changed = plan.apply(command)?;
     let state = plan.state();

@@ -9,7 +9,7 @@ use super::{check_writable, conflict, has_copy, resize};
 use crate::hosts::access::{missing_initiators, set_protocol};
 use crate::hosts::check_duplicates;
 use crate::policies::warnings;
-use crate::{Input, Plan, Planner, Refusal};
+use crate::{Plan, Planner, Refusal};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::access::AllowedInitiator;
@@ -137,8 +137,9 @@ fn commands(
 }
 
 /// Refuses a space reservation that the pools cannot honor in addition to those of other volumes.
-fn check_reservation(plan: &Plan, record: &VolumeRecord, reserved_bytes: u64) -> Result<(), Refusal> {
-    let (state, Input { report, outlook, other_pool, .. }) = (plan.state(), &plan.input);
+fn check_reservation(plan: &mut Plan, record: &VolumeRecord, reserved_bytes: u64) -> Result<(), Refusal> {
+    let (state, other_pool, report, outlook) =
+        (plan.state(), plan.other_pool()?, plan.report()?, plan.outlook()?);
     let unused = |other: &VolumeRecord| {
         let reserved_bytes = if other.id == record.id { reserved_bytes } else { other.limits.reserved_bytes };
         reserved_bytes

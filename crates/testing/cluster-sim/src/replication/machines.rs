@@ -1,6 +1,7 @@
 //! Starts and crashes the machines of both sites, and runs work in their processes.
 
 use super::*;
+use gemel_replication::roles;
 
 impl Sites {
     /// Gives each process of the pair its replicator.
@@ -231,7 +232,10 @@ impl Sites {
         else {
             return;
         };
-        self.briefly(self.on(place, async move { replicator.request(&name(0), verifies).await.ok() })).await;
+        self.briefly(self.on(place, async move {
+            replicator.perform(|draft| roles::run(draft, &name(0), verifies)).await.ok()
+        }))
+        .await;
     }
 
     /// Repeats an administrator's act until it succeeds.

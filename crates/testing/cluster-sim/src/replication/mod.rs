@@ -38,6 +38,7 @@ use gemel_cluster::state::{Command, ControlState};
 use gemel_pair::ServedStore;
 use gemel_replication::frame::{Control, Frame};
 use gemel_replication::mutant::{self, Mutant};
+use gemel_replication::roles;
 use gemel_replication::{Activities, Failure, NewReplication, Pressure, Replicator, Settings};
 use gemel_store::Store;
 use gemel_test_support::mutant_search::{self as search, Found};
@@ -124,7 +125,9 @@ async fn live(sites: Rc<Sites>) -> Result<(), String> {
     sites.workload.reset(promoted);
     sites.start_host(true);
     cluster.trace(|| "reverse".to_owned());
-    sites.act(true, async |replicator| replicator.reverse(&name(0), None).await).await?;
+    sites
+        .act(true, async |replicator| replicator.perform(|draft| roles::reverse(draft, &name(0), None)).await)
+        .await?;
     let is_accepted = cluster.random.below(4) == 0;
     if is_accepted {
         sites.accept(false).await?;
@@ -196,13 +199,16 @@ impl Sites {
         let volumes = [0, 1].map(|index| (name(index), None)).into();
         let settings = Settings { every_seconds: Some(60), ..Settings::default() };
         let new = NewReplication { volumes, remote: remote(), settings };
-        self.act(false, async move |replicator| replicator.add(new.clone()).await).await
+        self.act(false, async move |replicator| replicator.perform(|draft| roles::add(draft, &new)).await)
+            .await
     }
 
     async fn accept(self: &Rc<Self>, is_third: bool) -> Result<(), String> {
         for index in 0..2 {
-            self.act(is_third, async move |replicator| replicator.accept(&name(index), &remote()).await)
-                .await?;
+            self.act(is_third, async move |replicator| {
+                replicator.perform(|draft| roles::accept(draft, &name(index), &remote())).await
+            })
+            .await?;
         }
         Ok(())
     }
@@ -262,7 +268,10 @@ impl Sites {
         self.cluster.trace(|| "promote".to_owned());
         self.has_faults.set(true);
         let promoting = async {
-            self.act(is_third, async |replicator| replicator.promote(&name(1)).await).await?;
+            self.act(is_third, async |replicator| {
+                replicator.perform(|draft| roles::promote(draft, &name(1))).await
+            })
+            .await?;
             self.until("the replicas are promoted", is_third, |replication| {
                 replication.role == ReplicationRole::Promoted
             })
@@ -278,8 +287,16 @@ impl Sites {
 
     /// Sends a recovery point without faults, and checks that the destination shows the source's current state.
     async fn synchronize(self: &Rc<Self>, is_from_third: bool) -> Result<(), String> {
-        let request =
-            self.act(is_from_third, async |replicator| replicator.request(&name(0), false).await).await?;
+        let run = |draft: &mut dyn gemel_replication::Draft| {
+            roles::run(draft, &name(0), false)?;
+            let state = draft.state();
+            Ok(state
+                .volume(&name(0))
+                .and_then(|record| state.replication(record.id)?.source())
+                .unwrap()
+                .requests)
+        };
+        let request = self.act(is_from_third, async move |replicator| replicator.perform(run).await).await?;
         let is_done = |replication: &Replication| {
             replication.source().is_some_and(|source| !source.is_requested && source.last.is_some())
         };

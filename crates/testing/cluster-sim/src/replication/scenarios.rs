@@ -8,6 +8,7 @@ use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::state::volume::SectorSize;
 use gemel_replication::FailureKind;
 use gemel_replication::frame::{Intent, Offer, Point};
+use gemel_replication::roles;
 
 /// Runs a scenario after the first copy of two full volumes.
 pub(super) fn scenario(run: impl AsyncFnOnce(Rc<Sites>)) {
@@ -117,13 +118,23 @@ async fn separate_sites(sites: &Rc<Sites>, before: [Contents; 2]) {
     sites.is_linked.set(false);
     sites.sessions.take().iter().for_each(|is_broken| is_broken.set(true));
     for index in 0..2 {
-        sites.act(false, async move |replicator| replicator.remove(&name(index)).await).await.unwrap();
+        sites
+            .act(false, async move |replicator| {
+                replicator
+                    .drop_cuts(replicator.perform(|draft| roles::remove(draft, &name(index))).await?)
+                    .await
+            })
+            .await
+            .unwrap();
         let count = async |volume: SimVolume| Some(volume.snapshots().await.unwrap().len());
         assert_eq!(sites.on_volume(false, index, count).await, Some(0));
     }
     let newest = sites.workload.current.borrow().clone();
     assert_eq!(sites.contents(false).await.unwrap(), newest);
-    sites.act(true, async |replicator| replicator.promote(&name(0)).await).await.unwrap();
+    sites
+        .act(true, async |replicator| replicator.perform(|draft| roles::promote(draft, &name(0))).await)
+        .await
+        .unwrap();
     sites
         .until("the replicas are promoted", true, |replication| replication.role == ReplicationRole::Promoted)
         .await
@@ -140,7 +151,12 @@ fn a_reversal_sends_only_the_difference() {
         let diverged = sites.workload.current.borrow().clone();
         sites.workload.reset(promoted);
         write(&sites, true, 1, 10..14, 3).await;
-        sites.act(true, async |replicator| replicator.reverse(&name(0), None).await).await.unwrap();
+        sites
+            .act(true, async |replicator| {
+                replicator.perform(|draft| roles::reverse(draft, &name(0), None)).await
+            })
+            .await
+            .unwrap();
         assert_eq!(blocks_of_transfer(&sites, true).await, 4, "the incoming copy begins at the last cut");
         assert_eq!(sites.contents(false).await.unwrap(), diverged);
         assert_eq!(sites.promote(false).await.unwrap(), *sites.workload.current.borrow());
@@ -154,7 +170,12 @@ fn a_reversal_sends_only_the_difference() {
 }
 
 pub(super) async fn reverse(sites: &Rc<Sites>, is_third: bool) {
-    sites.act(is_third, async |replicator| replicator.reverse(&name(0), None).await).await.unwrap();
+    sites
+        .act(is_third, async |replicator| {
+            replicator.perform(|draft| roles::reverse(draft, &name(0), None)).await
+        })
+        .await
+        .unwrap();
 }
 
 fn volume_count(sites: &Sites, is_third: bool) -> usize {
@@ -191,7 +212,12 @@ fn only_a_stand_in_that_has_sent_everything_back_yields_to_a_reversal() {
 fn a_copy_that_is_gone_is_noticed_and_sent_again() {
     scenario(async |sites| {
         let every_day = Settings { every_seconds: Some(86_400), ..Settings::default() };
-        sites.act(false, async move |replicator| replicator.set(&name(0), every_day).await).await.unwrap();
+        sites
+            .act(false, async move |replicator| {
+                replicator.perform(|draft| roles::set(draft, &name(0), every_day)).await
+            })
+            .await
+            .unwrap();
         let purge = Command::DeleteVolume { name: name(1), force: false, deleted_unix_ms: 1 };
         sites.act(true, async move |replicator| replicator.site().change(purge).await).await.unwrap();
         sites.until("the copy is back", true, |replication| replication.shown().is_some()).await.unwrap();
@@ -238,14 +264,25 @@ fn data_that_did_not_fit_stops_counting_once_it_is_discarded() {
 fn a_volume_that_leaves_its_group_is_not_reversed_with_it() {
     for has_sent_since in [false, true] {
         scenario(async |sites| {
-            sites.act(false, async |replicator| replicator.remove(&name(1)).await).await.unwrap();
+            sites
+                .act(false, async |replicator| {
+                    replicator
+                        .drop_cuts(replicator.perform(|draft| roles::remove(draft, &name(1))).await?)
+                        .await
+                })
+                .await
+                .unwrap();
             if has_sent_since {
                 sites.request(false).await;
                 let is_apart =
                     || sites.record(true, 0).unwrap().group != sites.record(true, 1).unwrap().group;
                 sites.cluster.until("the group is split", 1000, is_apart).await.unwrap();
             }
-            let promoted = sites.act(true, async |replicator| replicator.promote(&name(0)).await).await;
+            let promoted = sites
+                .act(true, async |replicator| {
+                    replicator.perform(|draft| roles::promote(draft, &name(0))).await
+                })
+                .await;
             assert_eq!(promoted.unwrap().len(), if has_sent_since { 1 } else { 2 });
             reverse(&sites, true).await;
             assert_eq!([0, 1].map(|index| is_source(&sites, true, index)), [true, false]);

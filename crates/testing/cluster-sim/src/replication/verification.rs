@@ -8,6 +8,7 @@ use super::*;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_message::Message;
 use gemel_replication::FailureKind;
+use gemel_replication::roles;
 
 #[derive(Default)]
 pub(super) struct Faults {
@@ -130,7 +131,12 @@ fn an_unreadable_base_at_either_site_does_not_stop_replication() {
 fn a_verification_that_outlasts_every_session_ends() {
     scenario(async |sites| {
         let every_day = Settings { every_seconds: Some(86_400), ..Settings::default() };
-        sites.act(false, async move |replicator| replicator.set(&name(0), every_day).await).await.unwrap();
+        sites
+            .act(false, async move |replicator| {
+                replicator.perform(|draft| roles::set(draft, &name(0), every_day)).await
+            })
+            .await
+            .unwrap();
         // Twelve rounds of eight runs, each with two reads of a second.
         for block in (0..192).step_by(2) {
             write(&sites, false, 0, block..block + 1, 2).await;

@@ -1,7 +1,7 @@
 //! Shows this node's pool and disks, and replaces failing ones.
 
 mod compression;
-mod expansion;
+mod fast_tier;
 mod performance;
 pub(super) mod pool;
 
@@ -19,8 +19,7 @@ use gemel_message::{Message, message};
 use gemel_model::conditions::replaced_by;
 use gemel_model::conditions::troubles::Trouble;
 use gemel_node::engine::{DiskChange, DiskReport, DiskState, PoolReport, RebuildReport, Request};
-use gemel_plan::Plan;
-use gemel_plan::disks::{ChangedDisk, leaving_slots};
+use gemel_plan::disks::ChangedDisk;
 use gemel_rpc::management as messages;
 use gemel_rpc::text::encode;
 
@@ -58,7 +57,7 @@ impl Disks {
     }
 
     /// Refuses disks that a migration still reads.
-    pub async fn check_not_source(&self, paths: Vec<PathBuf>) -> Result<(), Refusal> {
+    pub(super) async fn check_not_source(&self, paths: Vec<PathBuf>) -> Result<(), Refusal> {
         let state = self.core.state();
         let checked = tokio::task::spawn_blocking(move || gemel_source::check_unused(&state, &paths)).await;
         checked.map_err(|error| Refusal::Broken(Message::plain(error)))?.map_err(Refusal::Impossible)
@@ -106,22 +105,11 @@ impl Disks {
         retired.is_ok()
     }
 
-    /// Gives a plan the pool's disks and their health.
-    pub async fn gather(&self, plan: &mut Plan) -> Result<(), Refusal> {
-        plan.input.report = self.data_plane.report().await?;
+    /// The disks that predict their own failure.
+    pub(super) fn failing_paths(&self) -> std::collections::BTreeSet<String> {
         let health = self.disk_health.lock();
         let failing = health.iter().filter(|(_, health)| matches!(health, Health::Failing(_)));
-        plan.input.failing_paths = failing.map(|(path, _)| path.clone()).collect();
-        Ok(())
-    }
-
-    /// The same, and what the pool would be without these disks.
-    pub async fn gather_shrink(&self, plan: &mut Plan, disks: &[String]) -> Result<(), Refusal> {
-        self.gather(plan).await?;
-        let slots = leaving_slots(plan, disks)?;
-        plan.input.shrunk_capacity_bytes =
-            Some(self.data_plane.ask(|reply| Request::ShrinkPool(slots, true, reply)).await?);
-        Ok(())
+        failing.map(|(path, _)| path.clone()).collect()
     }
 
     /// The disk that a plan has changed, as it is now.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::expansion::fast_tier_message;
+use super::fast_tier::fast_tier_message;
 use super::{Disks, is_failed_successor, rebuild_message};
 use crate::control::Refusal;
 use crate::control::core::clamp;

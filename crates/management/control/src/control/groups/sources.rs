@@ -1,40 +1,28 @@
 //! Finds the snapshots or the consistent recovery points of a group, by asking the primary of each volume.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tonic::{Code, Status};
 
 use super::Groups;
+use crate::control::Refusal;
 use crate::control::snapshots::refusal;
-use crate::control::{Refusal, gate};
 use gemel_base::units::{Version, VolumeId};
-use gemel_cluster::name::{NodeName, VolumeName};
-use gemel_cluster::state::policy::is_scratch;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::Rejection;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{ControlState, Rejection};
-use gemel_message::{Message, message};
+use gemel_message::message;
 use gemel_node::engine::Request;
 use gemel_node::internal_requests::GroupRequest;
 use gemel_node::peer_clients::{PeerClients, forwarded};
+use gemel_plan::groups::Source;
 use gemel_rpc::management::{GetGroupSourcesRequest, GroupPoint, GroupSource, GroupSources};
 use gemel_rpc::time::{show as show_time, show_seconds};
 use gemel_volume::recovery_line::{Candidate, recovery_line};
 
-/// The snapshot or recovery point of one volume.
-#[derive(Default)]
-pub(super) struct Source {
-    pub point: Candidate,
-    pub name: String,
-    /// The epoch in which its primary has found it.
-    pub epoch: u32,
-    /// The volume's sessions on both nodes.
-    pub sessions: u64,
-}
-
 impl Groups {
     /// The sources, in the order of the request. Waits for volumes that are moving.
-    pub(super) async fn sources(
+    pub async fn sources(
         &self,
         wanted: &GetGroupSourcesRequest,
         others: Option<&PeerClients>,
@@ -61,52 +49,6 @@ impl Groups {
             Source { point, name, epoch: source.epoch, sessions: source.sessions }
         });
         Ok(sources.collect())
-    }
-
-    /// Refuses a restore that lacks a volume which had the labels of one of `selected_by` at that time. Warns of other volumes that
-    /// took part in these group snapshots.
-    pub(super) fn check_absent(
-        &self,
-        wanted: &GetGroupSourcesRequest,
-        sources: &[Source],
-        selected_by: &[String],
-    ) -> Result<(), Refusal> {
-        let (state, mut absent, mut taken_ms) = (self.core.state(), BTreeMap::new(), None);
-        let lacks = |id: &VolumeId| {
-            !wanted.volume_ids.contains(&id.0)
-                && !state.volume_by_id(*id).is_some_and(|now| is_scratch(&now.labels))
-        };
-        let own_sources = wanted.volume_ids.iter().zip(sources);
-        for (id, own) in own_sources.filter(|(_, source)| !source.name.starts_with("received-")) {
-            let earlier = || {
-                state
-                    .rosters_of(VolumeId(*id))
-                    .filter(|roster| roster.since_unix_ms <= own.point.taken_unix_ms)
-            };
-            let scheduled =
-                earlier().find(|roster| !roster.series.is_empty() && own.name.starts_with(&roster.series));
-            let roster = scheduled.or_else(|| {
-                earlier().find(|roster| roster.series.is_empty() && !is_automatic(&state, &own.name))
-            });
-            absent.extend(roster.into_iter().flat_map(|roster| &roster.members));
-            taken_ms = taken_ms.max(Some(own.point.taken_unix_ms));
-        }
-        absent.retain(|id, _| lacks(id));
-        let mut departed = BTreeMap::new();
-        if let Some(unix_ms) = wanted.at_ms.or(taken_ms) {
-            let members = |labels: &String| state.former_members(&Vec::from_iter(labels.lines()), unix_ms);
-            departed
-                .extend(selected_by.iter().flat_map(members).map(|former| (&former.volume, &former.name)));
-        }
-        departed.retain(|id, _| lacks(id));
-        if !departed.is_empty() {
-            let volumes = shown_names(&state, &departed);
-            return Err(Refusal::Impossible(message!("group-restore-incomplete", volumes)));
-        }
-        if !absent.is_empty() {
-            gate::warn(message!("group-restore-lacks", volumes = shown_names(&state, &absent)));
-        }
-        Ok(())
     }
 
     /// This node's sessions of all volumes, and the points of those that it serves.
@@ -180,6 +122,9 @@ impl Groups {
         if wanted.for_clones {
             self.snapshots.check_snapshot_fits(volume, record.size_bytes, &newest).await?;
         }
+        if wanted.at_ms.is_some() && self.core.state().is_being_cloned(id) {
+            self.snapshots.outlast_clone(id, newest.version).await;
+        }
         let (version, taken_unix_ms) = (newest.version, newest.record.taken_unix_ms);
         let Some(at_ms) = wanted.at_ms.filter(|_| wanted.volume_ids.len() > 1) else {
             return Ok(vec![Candidate { version, taken_unix_ms, ..Candidate::default() }]);
@@ -193,30 +138,6 @@ impl Groups {
             Err(no_line(at_ms))
         }
     }
-}
-
-/// The names that volumes had, with their present ones. Those outside the caller's scope are hidden.
-fn shown_names(state: &ControlState, volumes: &BTreeMap<&VolumeId, &VolumeName>) -> Message {
-    let scope = gate::scope();
-    let named = volumes.iter().map(|(id, then)| match state.volume_by_id(**id) {
-        now if scope
-            .as_ref()
-            .is_some_and(|scope| !now.is_some_and(|record| state.is_in_scope(scope, record))) =>
-        {
-            "?".to_owned()
-        }
-        Some(now) if now.name != **then => format!("{then} ({})", now.name),
-        _ => then.to_string(),
-    });
-    gemel_node::volume_names::list(&Vec::from_iter(named))
-}
-
-/// Whether the cluster has named this snapshot or recovery point. The rosters of manual snapshots say nothing about it.
-fn is_automatic(state: &ControlState, name: &str) -> bool {
-    let policies = state.policies().keys().map(|policy| policy.as_str());
-    let mut stems = policies.chain(["moment", "auto", "before-rollback"]);
-    name.trim_end_matches("-alone").ends_with('Z')
-        && stems.any(|stem| name.strip_prefix(stem).is_some_and(|rest| rest.starts_with('-')))
 }
 
 /// The consistent points for a time, unless they lack what a volume already had well before it.

@@ -3,6 +3,7 @@
 //! An import in place takes no snapshot, and is recorded only to keep hosts and other commands out.
 //! The import into a deleted volume rests until that is undeleted.
 
+mod allowance;
 mod digests;
 mod leases;
 mod resumption;
@@ -13,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use self::allowance::Allowance;
 use super::Refusal;
 use super::core::Core;
 use super::data_plane::DataPlane;
@@ -30,7 +32,7 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::troubles::Trouble;
 use gemel_node::engine::{FillData, RangeQuery, Request};
 use gemel_node::importing::{import_id, resumable, saved_name, unfinished};
-use gemel_rpc::management::{DeleteVolumeRequest, WriteVolumeRequest};
+use gemel_rpc::management::WriteVolumeRequest;
 use gemel_rpc::size::show as show_size;
 use gemel_volume::snapshot::SnapshotKind;
 
@@ -195,15 +197,7 @@ impl Imports {
             let next = match import.phase {
                 ImportPhase::Writing => Some(ImportPhase::Aborted),
                 ImportPhase::Aborted if import.is_new_volume => {
-                    return self
-                        .volumes
-                        .delete_volume(DeleteVolumeRequest {
-                            name: name.to_string(),
-                            force: true,
-                            purge: true,
-                            ..Default::default()
-                        })
-                        .await;
+                    return self.volumes.discard(&name, true).await;
                 }
                 ImportPhase::Aborted => {
                     self.undo_import(volume, &name, import).await?;
@@ -273,18 +267,28 @@ impl Imports {
 
     /// Refuses to replace a volume's contents if there is no space to restore them: a rollback writes them a second
     /// time.
-    async fn check_space_to_undo(&self, volume: VolumeId, name: &VolumeName) -> Result<(), Refusal> {
+    async fn check_space_to_undo(
+        &self,
+        volume: VolumeId,
+        name: &VolumeName,
+        allowance: &Allowance,
+    ) -> Result<(), Refusal> {
         let began = Instant::now();
-        while self.check_free_space(volume, name).await.is_err() {
+        while self.check_free_space(volume, name, allowance).await.is_err() {
             if began.elapsed() >= BRIEF_WAIT || !self.data_plane.free_by_compression(1).await {
-                return self.check_free_space(volume, name).await;
+                return self.check_free_space(volume, name, allowance).await;
             }
             tokio::time::sleep(PERIOD / 10).await;
         }
         Ok(())
     }
 
-    async fn check_free_space(&self, volume: VolumeId, name: &VolumeName) -> Result<(), Refusal> {
+    async fn check_free_space(
+        &self,
+        volume: VolumeId,
+        name: &VolumeName,
+        allowance: &Allowance,
+    ) -> Result<(), Refusal> {
         let report = self.data_plane.report().await?;
         let (plain, stored) = report.volume(volume).map_or((0, 0), |volume| {
             (volume.used_bytes, volume.used_bytes.min(self.data_plane.outlook().stored_bytes(volume)))
@@ -295,7 +299,7 @@ impl Imports {
         let (needed, free) =
             if plain > in_quota { (plain, in_quota.min(in_pool)) } else { (stored, in_pool) };
         if needed <= free {
-            let allowed = self.core.allowance(volume, stored..=stored).await;
+            let allowed = allowance.of(volume, stored..=stored).await;
             return allowed.map(drop).map_err(|losses| {
                 Refusal::Impossible(message!("import-undo-would-lose", volume = name, losses))
             });
@@ -317,14 +321,6 @@ impl Imports {
             }
         }
         Ok(())
-    }
-
-    pub(super) fn check_not_needed_by_import(&self, volume: VolumeId, snapshot: &str) -> Result<(), Refusal> {
-        let import = self.import_of(volume).filter(|import| import.phase != ImportPhase::CleaningUp);
-        match import.is_some_and(|import| saved_name(import) == snapshot) {
-            true => Err(Refusal::Impossible(message!("snapshot-needed-by-import", snapshot))),
-            false => Ok(()),
-        }
     }
 
     /// The import into a volume that this node serves.
@@ -349,10 +345,9 @@ impl Imports {
     }
 
     /// Ends an import, which is then undone.
-    pub(super) async fn cancel(&self, volume: VolumeId) -> Result<(), Refusal> {
+    pub async fn cancel(&self, volume: VolumeId) -> Result<(), Refusal> {
         let import = self.import_of(volume).filter(|import| import.phase == ImportPhase::Writing);
         let import = import.ok_or_else(|| Refusal::Impossible(message!("job-has-ended")))?;
-        gemel_rpc::intent::before_change().await;
         self.progress.lock().cancelled.insert(volume);
         let aborted = self
             .set_import(volume, Some(import), Some(Import { phase: ImportPhase::Aborted, ..import }))

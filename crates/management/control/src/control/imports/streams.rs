@@ -14,14 +14,12 @@ use futures::stream::{self, FuturesOrdered, StreamExt};
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use super::Allowance;
 use super::{Imports, PERIOD, Transaction};
 use crate::control::Refusal;
-use crate::control::gate::Delegation;
 use crate::control::status;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::Command;
-use gemel_cluster::state::host::HostCommand;
 use gemel_jobs::{Job, JobId, JobKind, STALL};
 use gemel_message::{Message, message};
 use gemel_node::engine::{
@@ -45,8 +43,13 @@ impl Imports {
     ) -> Result<ResponseStream<VolumePiece>, Refusal> {
         let name: VolumeName = request.volume.parse()?;
         let (id, size_bytes) = self.core.find(&name)?;
-        let snapshot =
-            self.snapshot_if_named(id, &name, &self.core.or_shown(&name, &request.snapshot)?).await?;
+        let snapshot = self
+            .snapshot_if_named(
+                id,
+                &name,
+                &gemel_plan::snapshots::or_shown(&self.core.state(), &name, &request.snapshot)?,
+            )
+            .await?;
         let lease = snapshot.as_ref().and_then(|snapshot| self.leases.hold(snapshot, Instant::now()));
         let since = self.snapshot_if_named(id, &name, &request.since).await?;
         let (at, since) = (snapshot.as_ref().map(|at| at.version), since.map(|since| since.version));
@@ -110,20 +113,6 @@ impl Imports {
         Ok(Allocation { blank, formatting: self.core.state().is_formatting(&name) })
     }
 
-    /// Records that a host formats a volume that this node serves. Refuses unless that is safe.
-    pub async fn begin_formatting(&self, name: &str, host: &str) -> Result<Allocation, Refusal> {
-        let (volume, owner) =
-            (name.parse()?, Some(format!("host:{}", host.trim_start_matches("host:")).parse()?));
-        match self.allocation(name).await? {
-            Allocation { formatting: true, .. } => {}
-            Allocation { blank: true, .. } => {
-                self.core.change(Command::Hosts(HostCommand::SetFormatting { volume, owner })).await?;
-            }
-            _ => return Err(Refusal::Impossible(message!("volume-not-blank", volume))),
-        }
-        self.allocation(name).await
-    }
-
     async fn is_blank(&self, name: &str) -> Result<bool, Refusal> {
         let (volume, size_bytes) = self.core.find(&name.parse()?)?;
         let mut next = Some(0);
@@ -144,6 +133,7 @@ impl Imports {
     pub async fn write_volume(
         self: &Arc<Self>,
         first: WriteVolumeRequest,
+        allowance: Allowance,
         pieces: impl Stream<Item = Result<WriteVolumeRequest, Status>> + Send + Unpin + 'static,
     ) -> Result<ResponseStream<WriteVolumeResponse>, Refusal> {
         let name: VolumeName = first.volume.parse()?;
@@ -160,7 +150,7 @@ impl Imports {
                 return Err(Refusal::Impossible(message!("import-nothing-to-resume", volume = name)));
             }
             if first.atomic && first.clear {
-                self.check_space_to_undo(id, &name).await?;
+                self.check_space_to_undo(id, &name, &allowance).await?;
             }
             Transaction::begin(self, (id, &name), &first).await?
         };
@@ -169,19 +159,26 @@ impl Imports {
         let timeout = Some((STALL * 5, message!("stall-client-silent").into()));
         let listed =
             Job { timeout, is_committed: !first.atomic, ..Job::new(job, &name, "copying").at(0, size_bytes) };
-        let writing = WriteStream { imports: self.clone(), volume: id, job, size_bytes, transaction, sender };
+        let writing = WriteStream {
+            imports: self.clone(),
+            volume: id,
+            job,
+            size_bytes,
+            transaction,
+            sender,
+            allowance,
+        };
         let message = match first.clear {
             true => message!("import-replacing-volume", volume = name),
             false => message!("import-updating-volume", volume = name),
         };
         self.core.events.log_info("volume-import", message, &[("volume", name.to_string())]);
-        let call = Delegation::current();
         tokio::spawn(async move {
             writing.imports.progress.lock().cancelled.remove(&id);
             let end_as = |ending| writing.imports.core.set_ending(JobKind::Import, name.as_str(), ending);
             end_as("cancelled");
             writing.imports.progress.lock().streams.insert(id, listed);
-            let written = call.around(writing.run(&first, pieces)).await;
+            let written = writing.run(&first, pieces).await;
             end_as(if written.is_ok() { "done" } else { "cancelled" });
             writing.imports.progress.lock().streams.remove(&id);
             let is_kept = match &written {
@@ -399,6 +396,7 @@ struct WriteStream {
     size_bytes: u64,
     job: JobId,
     transaction: Transaction,
+    allowance: Allowance,
     sender: mpsc::Sender<Result<WriteVolumeResponse, Status>>,
 }
 
@@ -478,10 +476,10 @@ impl WriteStream {
 
     /// The data that may follow before it could cost a deleted volume or a recovery point.
     async fn allowance(&self) -> Result<u64, Refusal> {
-        let (Imports { core, data_plane, .. }, mut tries) = (&*self.imports, 0);
+        let (data_plane, mut tries) = (&self.imports.data_plane, 0);
         loop {
             // The other half is left to hosts, and to other imports.
-            let losses = match core.allowance(self.volume, 2 * PIECE_BYTES..=MAX_ALLOWED_BYTES).await {
+            let losses = match self.allowance.of(self.volume, 2 * PIECE_BYTES..=MAX_ALLOWED_BYTES).await {
                 Ok(bytes) => return Ok(bytes / 2),
                 Err(losses) => losses,
             };

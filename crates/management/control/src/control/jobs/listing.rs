@@ -13,6 +13,7 @@ use gemel_jobs::{Job, JobKind, Remedy, STALL, Wait, detach, group_rollback, migr
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::work::cause_in_pool;
 use gemel_node::engine::{DiskReport, DiskState, EngineReport, PoolReport};
+use gemel_plan::disks::successor;
 use gemel_rpc::management as messages;
 use gemel_store_api::StoreError;
 use gemel_volume::SnapshotError;
@@ -317,13 +318,6 @@ impl Jobs {
         let id = id.map(|id| format!("{}.{}", id.subject, id.run)).unwrap_or_default();
         Some(messages::Job { id, ..self.named(kind, subject, word, &reason) })
     }
-}
-
-/// The disk that is being filled to replace a working one.
-pub(super) fn successor(pool: &PoolReport) -> Option<&DiskReport> {
-    let has_working =
-        |new: &&DiskReport| pool.disks.iter().any(|old| old.slot == new.slot && old.state == DiskState::Ok);
-    pool.disks.iter().filter(|disk| disk.state == DiskState::Rebuilding).find(has_working)
 }
 
 /// Tells the progress of resyncs from runs that keep failing at the same place.

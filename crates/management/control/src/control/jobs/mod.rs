@@ -13,13 +13,12 @@ use super::migrations::Migrations;
 use super::verification::Verifications;
 use gemel_base::runtime::Runtime;
 use gemel_base::sync::Mutex;
-use gemel_base::units::{BLOCK_SIZE, VolumeId};
-use gemel_cluster::state::group::GroupCommand;
+use gemel_base::units::VolumeId;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_jobs::{Action, Board, Job, JobKind, Pace, name_of};
 use gemel_message::{Message, message};
 use gemel_model::conditions::troubles::Trouble;
-use gemel_node::engine::{DiskChange, EngineReport, Request};
+use gemel_node::engine::{EngineReport, Request};
 use gemel_node::runtime::ThreadRuntime;
 use gemel_replication::Activities;
 use gemel_rpc::management as messages;
@@ -62,63 +61,11 @@ impl Jobs {
         })
     }
 
-    /// Pauses, resumes or limits a job.
-    pub async fn set_pace(
-        &self,
-        job: &Job,
-        is_paused: Option<bool>,
-        limit: Option<u64>,
-    ) -> Result<(), Refusal> {
-        if limit.is_some_and(|limit| (1..BLOCK_SIZE as u64).contains(&limit)) {
-            return Err(Refusal::Invalid(message!("migration-limit-invalid")));
-        }
-        let before = self.core.state().pace(job.id);
-        let pace = Pace {
-            is_paused: is_paused.unwrap_or(before.is_paused),
-            bytes_per_second: limit.unwrap_or(before.bytes_per_second),
-        };
-        self.core.change(Command::SetPace(job.id, pace)).await?;
-        self.observe(&*self.data_plane.current_report().await?).await
-    }
-
-    /// Cancels a job that has no call of its own for that.
-    pub async fn cancel(&self, job: &Job) -> Result<(), Refusal> {
-        let change_disks =
-            async |change| self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await;
-        match job.id.kind {
-            JobKind::Import => return self.imports.cancel(job.id.volume()).await,
-            JobKind::Scrub => return Ok(change_disks(DiskChange::StopScrub).await?),
-            JobKind::Switch => {
-                let command = gemel_replication::switch::cancellation(&self.core.state(), &job.subject);
-                self.core
-                    .change(command.ok_or_else(|| Refusal::Impossible(message!("job-has-ended")))?)
-                    .await?;
-                self.data_plane.catch_up().await?;
-            }
-            JobKind::Shrink => {
-                self.data_plane.ask(Request::CancelShrink).await?;
-                self.core.set_ending(JobKind::Shrink, &job.subject, "cancelled");
-            }
-            JobKind::Rebuild => {
-                let disk =
-                    listing::successor(&self.data_plane.report().await?.pool).map(|disk| disk.id.clone());
-                let disk = Some(disk.ok_or_else(|| Refusal::Impossible(message!("job-has-ended")))?);
-                change_disks(DiskChange::Replace { disk, path: Default::default(), force: false }).await?;
-            }
-            JobKind::GroupRollback
-                if self
-                    .core
-                    .change(
-                        GroupCommand::Cancel(job.id.subject, message!("job-cancelled-on-request"))
-                            .into_command(),
-                    )
-                    .await? =>
-            {
-                return self.data_plane.catch_up().await;
-            }
-            _ => return Err(Refusal::Impossible(message!("job-has-ended"))),
-        }
-        self.observe(&*self.data_plane.current_report().await?).await
+    /// Makes a change of a job take effect. Returns the job as it is now.
+    pub async fn follow(&self, job: &Job) -> Result<Option<messages::Job>, Refusal> {
+        self.data_plane.catch_up().await?;
+        self.observe(&*self.data_plane.current_report().await?).await?;
+        Ok(self.list(Some((job.id.kind, &job.subject))).await?.pop())
     }
 
     /// Notes how far the jobs are, and tells the pool how fast its own may go.
@@ -166,8 +113,7 @@ impl Jobs {
     }
 
     async fn rollbacks(&self) -> Result<BTreeMap<VolumeId, RollbackStatus>, Refusal> {
-        let asked =
-            super::gate::aside(self.data_plane.ask(|reply| Request::Rollbacks(self.core.state(), reply)));
+        let asked = self.data_plane.ask(|reply| Request::Rollbacks(self.core.state(), reply));
         Ok(tokio::time::timeout(REPORT_TIMEOUT, asked)
             .await
             .map_err(|_| Refusal::Silent(self.core.not_responding_message()))??)

@@ -151,7 +151,7 @@ impl Members {
     }
 
     /// Checks that another machine may take over a member's slot. Refuses while the member is in service.
-    pub fn may_be_joined(&self, name: &NodeName) -> Result<(), Refusal> {
+    fn may_be_joined(&self, name: &NodeName) -> Result<(), Refusal> {
         let is_seen_by_witness = self.core.is_member(name) && self.core.witness_reaches_other_node();
         match self.core.is_in_service(name) || is_seen_by_witness {
             true => Err(Refusal::Impossible(message!("join-member-in-service", name))),

@@ -1,7 +1,6 @@
 //! Maintenance and shutdown of nodes.
 
 mod pairing;
-pub(super) mod stopping;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -17,9 +16,8 @@ use super::monitor::Monitor;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::{ControlState, Rejection};
 use gemel_message::message;
-use gemel_model::failure::Failure;
-use gemel_model::impact::Change;
-use gemel_plan::cluster::{Maintenance, only_in_sync_on};
+use gemel_node::engine::Request;
+use gemel_plan::cluster::Maintenance;
 use gemel_rpc::management as messages;
 
 /// Maintenance and shutdown.
@@ -79,27 +77,9 @@ impl Operation {
         shown.ok_or_else(|| Rejection::NoSuchNode(node).into())
     }
 
-    /// Predicts what a shutdown does. A dry run ends here.
-    pub async fn approve_shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<(), Refusal> {
-        self.core.approve(Change::Fail(vec![Failure::Shutdown(self.check_shutdown(request)?)])).await
-    }
-
-    fn check_shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<NodeName, Refusal> {
-        let node = self.core.node_or_own(&request.node)?;
-        if node != self.core.node {
-            return Err(Refusal::Elsewhere(message!("shutdown-on-wrong-node", node)));
-        }
-        if let Some(volumes) =
-            only_in_sync_on(&self.core.state(), &node).filter(|_| !request.force && !request.cluster)
-        {
-            return Err(Refusal::Impossible(message!("shutdown-not-in-sync", node, volumes)));
-        }
-        Ok(node)
-    }
-
     /// Requests a shutdown of this process, which first hands over its volumes.
-    pub fn shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<(), Refusal> {
-        let node = self.check_shutdown(request)?;
+    pub fn shutdown(&self, request: &messages::ShutdownNodeRequest) {
+        let node = self.core.node.clone();
         let message = match (request.power, request.cluster) {
             (true, _) => {
                 self.is_stop_for_power.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -113,7 +93,11 @@ impl Operation {
             self.report_last_paths(&node);
         }
         self.stop_wanted.notify_one();
-        Ok(())
+    }
+
+    /// Stops the mirrored volumes that this node serves, and starts none for `how_long`. Zero cancels that.
+    pub async fn stop_volumes(&self, how_long: Duration) -> Result<(), Refusal> {
+        Ok(self.data_plane.ask(|reply| Request::StopVolumes(how_long, reply)).await?)
     }
 
     /// The hosts that lose their last path to a volume when this node stops.

@@ -14,7 +14,6 @@ use jiff::tz::TimeZone;
 
 use super::Policies;
 use crate::control::retention::jobs::{MAX_DELAY, Pacer, backoff, is_late, run_for_a_tick};
-use crate::control::snapshots::groups::MAX_GROUP_VOLUMES;
 use crate::control::snapshots::{Snapshots, is_on_schedule};
 use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::ExpiryCutoff;
@@ -27,6 +26,7 @@ use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::VolumeSnapshot;
 use gemel_plan::policies::{calendar, groups_of};
+use gemel_plan::snapshots::MAX_GROUP_VOLUMES;
 use gemel_rpc::management::CreateSnapshotGroupRequest;
 use gemel_rpc::time::show_seconds;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};

@@ -1,35 +1,31 @@
-//! Commands for remotes: the cluster's replication key, pairing, and each remote's limits.
+//! The cluster's replication key, the admission of remotes, and their list.
 
-mod bandwidth;
 pub(super) mod replicas;
 
 use std::sync::Arc;
 
-use sha2::{Digest, Sha256};
+use sha2::Digest;
 
 use super::core::Core;
 use super::data_plane::DataPlane;
 use super::inventory::PoolInventory;
-use super::refusal::random_failed;
 use super::secrets::Secrets;
 use super::snapshots::Snapshots;
 use super::volumes::Volumes;
 use super::{Refusal, now_ms};
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::node::KeyFingerprint;
-use gemel_cluster::state::remote::{Remote, RemoteInvitation, RemotePolicy};
+use gemel_cluster::state::remote::Remote;
 use gemel_cluster::state::replication::ReplicationCommand;
 use gemel_cluster::state::secret::{Secret, SecretContext};
-use gemel_cluster::state::user::KeyDigest;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
 use gemel_node::engine::EngineReport;
-use gemel_peer::joining::token::Secret as TokenSecret;
-use gemel_peer::remote::token::PairingToken;
-use gemel_peer::remote::{Identity, REPLICATION_PORT};
-use gemel_peer::settings::with_port;
+use gemel_peer::remote::Identity;
+use gemel_plan::replication::bandwidth;
+use gemel_plan::replication::remotes::digest;
 use gemel_replication::Activities;
-use gemel_replication::pairing::{self, FormerLimits, paired};
+use gemel_replication::pairing::{self, FormerLimits};
 use gemel_rpc::management as messages;
 
 /// Remotes, and replication to and from them.
@@ -61,24 +57,8 @@ impl Remotes {
         Identity::load(key.clear().unwrap_or_default()).map_err(broken)
     }
 
-    /// Replaces that key. The remotes refuse this cluster until they are paired again.
-    pub async fn replace_key(&self, is_dry_run: bool) -> Result<messages::Plan, Refusal> {
-        let (state, command) = (self.core.state(), Command::DiscardRemoteIdentity {});
-        self.core.check(command.clone())?;
-        let steps = pairing::all_paired(&state).map(|(remote, paired)| match paired.addresses.is_empty() {
-            true => message!("remote-key-plan-caller", remote),
-            false => message!("remote-key-plan-called", remote),
-        });
-        let plan = gemel_rpc::text::plan([message!("remote-key-plan")].into_iter().chain(steps), !is_dry_run);
-        if !is_dry_run {
-            self.core.change(command).await?;
-            self.remote_identity().await?;
-        }
-        Ok(plan)
-    }
-
     /// The key for a new pairing. One that may have leaked is replaced first, if nothing depends on it.
-    async fn identity_for_pairing(&self) -> Result<Identity, Refusal> {
+    pub async fn identity_for_pairing(&self) -> Result<Identity, Refusal> {
         let state = self.core.state();
         let is_used = pairing::all_paired(&state).next().is_some()
             || state.remote_invitations(now_ms()).next().is_some();
@@ -86,26 +66,6 @@ impl Remotes {
             self.core.change(Command::DiscardRemoteIdentity {}).await?;
         }
         self.remote_identity().await
-    }
-
-    /// Records a pairing token for a cluster that will connect to `addresses`.
-    pub async fn create_remote_token(
-        &self,
-        request: &messages::CreateRemoteTokenRequest,
-        addresses: Vec<String>,
-    ) -> Result<messages::RemoteToken, Refusal> {
-        let name: Option<RemoteName> =
-            (!request.name.is_empty()).then(|| request.name.parse()).transpose()?;
-        let policy = pairing::token_policy(request.quota_bytes, request.keep_seconds);
-        let mut secret = TokenSecret([0; 16]);
-        getrandom::fill(&mut secret.0).map_err(random_failed)?;
-        let until_ms = now_ms() + TOKEN_MS;
-        let invitation =
-            RemoteInvitation { secret: digest(&secret.0), until_unix_ms: until_ms, name, policy };
-        let key = self.identity_for_pairing().await?.fingerprint().clone();
-        self.apply_replication(ReplicationCommand::Invite(invitation)).await?;
-        let token = PairingToken { key, secret, addresses: addresses.clone() }.to_string();
-        Ok(messages::RemoteToken { token, addresses, until_ms })
     }
 
     /// Pairs with a cluster that presents a token.
@@ -133,65 +93,6 @@ impl Remotes {
             self.apply_replication(restore).await?;
             self.core.events.log_info("remote-added", message!("remote-added", remote), &[]);
         }
-        Ok(())
-    }
-
-    /// Adds the remote that issued a token. `pair` presents the token to it, once nothing else can fail.
-    pub async fn add_remote(
-        &self,
-        request: &messages::AddRemoteRequest,
-        pair: impl AsyncFnOnce(Identity, PairingToken) -> Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
-        let remote: RemoteName = request.name.parse()?;
-        let mut token: PairingToken = request.token.parse().map_err(Refusal::Invalid)?;
-        token.addresses = checked_addresses(
-            if request.addresses.is_empty() { &token.addresses } else { &request.addresses },
-            REPLICATION_PORT,
-        )?;
-        let is_other =
-            self.core.look(|state| paired(state, &remote).is_ok_and(|known| known.key != token.key));
-        if is_other && !request.replace {
-            return Err(Refusal::Exists(message!("remote-exists", remote)));
-        }
-        let policy = self.core.look(FormerLimits::of).policy(&remote);
-        let new = Remote { key: token.key.clone(), addresses: token.addresses.clone(), policy };
-        let set = ReplicationCommand::SetRemote(remote.clone(), new);
-        self.core.check(Command::Replicate(set.clone()))?;
-        let identity = self.identity_for_pairing().await?;
-        if *identity.fingerprint() == token.key {
-            return Err(Refusal::Invalid(message!("remote-token-own")));
-        }
-        gemel_rpc::intent::before_change().await;
-        pair(identity, token).await?;
-        self.apply_replication(set).await?;
-        self.core.events.log_info("remote-added", message!("remote-added", remote), &[]);
-        Ok(())
-    }
-
-    /// Changes a remote's limits or addresses.
-    pub async fn set_remote(&self, request: &messages::SetRemoteRequest) -> Result<(), Refusal> {
-        let name: RemoteName = request.name.parse()?;
-        let mut remote = self.core.look(|state| paired(state, &name).cloned())?;
-        remote.policy = with_limits(remote.policy, request.quota_bytes, request.keep_seconds);
-        if let Some(text) = &request.bandwidth {
-            remote.policy.bandwidth = bandwidth::parse(text).map_err(Refusal::Invalid)?;
-        }
-        if !request.addresses.is_empty() {
-            if remote.addresses.is_empty() {
-                return Err(Refusal::Invalid(message!("remote-has-no-addresses", remote = name)));
-            }
-            remote.addresses = checked_addresses(&request.addresses, REPLICATION_PORT)?;
-        }
-        self.apply_replication(ReplicationCommand::SetRemote(name, remote)).await
-    }
-
-    /// Ends a pairing.
-    pub async fn remove_remote(&self, name: &str) -> Result<(), Refusal> {
-        let remote: RemoteName = name.parse()?;
-        for command in self.core.look(|state| pairing::removal(state, &remote))? {
-            self.apply_replication(command).await?;
-        }
-        self.core.events.log_info("remote-removed", message!("remote-removed", remote), &[]);
         Ok(())
     }
 
@@ -224,37 +125,3 @@ fn used_bytes(state: &ControlState, remote: &RemoteName, report: &EngineReport) 
     let replicas = report.volumes.iter().filter(|volume| is_replica(volume.id));
     replicas.map(|volume| volume.used_bytes + volume.snapshot_bytes).sum()
 }
-
-fn with_limits(policy: RemotePolicy, quota_bytes: Option<u64>, keep_seconds: Option<u64>) -> RemotePolicy {
-    let quota_bytes = quota_bytes.unwrap_or(policy.quota_bytes);
-    RemotePolicy { quota_bytes, keep_seconds: keep_seconds.unwrap_or(policy.keep_seconds), ..policy }
-}
-
-/// Validates addresses as an administrator types them, and adds the default port.
-pub fn checked_addresses(addresses: &[String], port: u16) -> Result<Vec<String>, Refusal> {
-    let checked = |typed: &String| {
-        let address = with_port(typed.trim(), port);
-        let is_named = address.rsplit_once(':').is_some_and(|(host, port)| {
-            let is_host = (1..=253).contains(&host.len())
-                && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
-            is_host && port.parse::<u16>().is_ok_and(|port| port > 0)
-        });
-        match is_named || address.parse::<std::net::SocketAddr>().is_ok() {
-            true => Ok(address),
-            false => {
-                Err(Refusal::Invalid(message!("remote-address-invalid", address = typed.escape_debug())))
-            }
-        }
-    };
-    if !(1..=MAX_ADDRESSES).contains(&addresses.len()) {
-        return Err(Refusal::Invalid(message!("remote-address-count", max = MAX_ADDRESSES)));
-    }
-    addresses.iter().map(checked).collect()
-}
-
-fn digest(secret: &[u8]) -> KeyDigest {
-    KeyDigest(Sha256::digest(secret).to_vec())
-}
-
-const TOKEN_MS: u64 = 24 * 3_600_000;
-const MAX_ADDRESSES: usize = 8;

@@ -12,7 +12,7 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::{RemoteName, VolumeName};
 use gemel_cluster::state::replication::{ReplicationCommand, Standing};
 use gemel_cluster::state::{Command, ControlState};
-use gemel_message::{ToMessage, message};
+use gemel_message::ToMessage;
 use gemel_node::engine::{EngineError, FillData, RangeQuery, Reply, Request, VolumeReport, VolumeSnapshot};
 use gemel_replication::{Activities, Event, Failure, FailureKind, Pressure, SiteVolume, Snapshot};
 use gemel_rpc::management as messages;
@@ -58,7 +58,12 @@ impl Remotes {
         let _change_lock = self.core.change_lock().await;
         let before = self.core.state();
         self.propose_replication(Command::Batch(commands)).await?;
-        let changed = self.core.state().changed_volumes(Some(&before));
+        self.follow_since(&before).await
+    }
+
+    /// Makes the changes since this state take effect in the data plane.
+    pub async fn follow_since(&self, before: &ControlState) -> Result<(), Refusal> {
+        let changed = self.core.state().changed_volumes(Some(before));
         // If the pool is offline, opening a volume stores its label.
         let _ = self.data_plane.store_labels(changed.into_iter().collect()).await;
         self.data_plane.catch_up().await
@@ -177,50 +182,8 @@ impl Remotes {
 
     /// Logs an event of a volume's replication.
     pub fn log_replication(&self, id: VolumeId, event: Event) {
-        let Some(volume) = self.core.look(|state| name_of(state, id)) else { return };
-        let (events, evidence) = (&self.core.events, &[("volume", volume.to_string())]);
-        match event {
-            Event::ReplicaCreated(remote) => {
-                events.log_info("volume-created", message!("replica-created", volume, remote), evidence)
-            }
-            Event::Renamed(former) => events.log_info(
-                "volume-renamed",
-                message!("volume-renamed", volume = former, new_name = volume),
-                evidence,
-            ),
-            Event::GroupFormed(remote, names) => {
-                let volumes = Vec::from_iter(names.iter().map(VolumeName::as_str)).join(", ");
-                let message = message!("replication-added", volumes, remote);
-                events.log_info("replication-changed", message, &[("remote", remote.to_string())])
-            }
-            Event::Reversed(remote) => {
-                events.log_warning("replica-reversed", message!("replica-reversed", volume, remote), evidence)
-            }
-            Event::CopyCreated(remote, copy) => events.log_warning(
-                "replica-reversed",
-                message!("replica-copy-created", volume, remote, copy),
-                evidence,
-            ),
-            Event::CopyLost(remote) => {
-                events.log_warning("replica-lost", message!("replica-lost", volume, remote), evidence)
-            }
-            Event::LimitsInherited(remote) => events.log_info(
-                "replication-changed",
-                message!("remote-limits-inherited", volume, remote),
-                evidence,
-            ),
-            Event::ContentsSaved(snapshot) => events.log_info(
-                "snapshot-created",
-                message!("replica-contents-saved", volume, snapshot),
-                evidence,
-            ),
-            Event::VerificationFailed => {
-                events.log_warning("replica-differs", message!("replica-differs", volume), evidence)
-            }
-            Event::SnapshotsReleased => {
-                let message = message!("replication-snapshots-released", volume);
-                events.log_warning("replication-snapshots-released", message, evidence)
-            }
+        if let Some(volume) = self.core.look(|state| name_of(state, id)) {
+            self.core.log(&gemel_plan::replication::describe(&volume, event));
         }
     }
 }

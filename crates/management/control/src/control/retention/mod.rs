@@ -22,7 +22,6 @@ use futures::future::{join, join_all};
 use super::Refusal;
 use super::core::Core;
 use super::data_plane::DataPlane;
-use super::imports::Imports;
 use super::retention::window::{Due, MAX_RESYNC_POINTS, MIN_POINTS, Progress, Relief, WindowUsage};
 use super::snapshots::{Snapshots, refusal};
 use super::volumes::Volumes;
@@ -38,7 +37,6 @@ use gemel_model::space::shedding_quota_bytes;
 use gemel_node::engine::{EngineReport, Request, WindowSpace};
 use gemel_node::remembered::Remembered;
 use gemel_peer::quorum::QuorumHandle;
-use gemel_rpc::management as messages;
 use gemel_rpc::time::show_seconds;
 use gemel_volume::{PruneRule, newer_half_since, recovery_point_interval_seconds};
 
@@ -50,7 +48,6 @@ pub struct Retention {
     pub cuts: cuts::Cuts,
     snapshots: Arc<Snapshots>,
     volumes: Arc<Volumes>,
-    imports: Arc<Imports>,
     /// Why volumes' own schedules are not carried out.
     schedule_failure: Mutex<Option<Message>>,
     /// Why the last recovery point of a volume has failed.
@@ -83,7 +80,6 @@ impl Retention {
         data_plane: &Arc<DataPlane>,
         snapshots: &Arc<Snapshots>,
         volumes: &Arc<Volumes>,
-        imports: &Arc<Imports>,
     ) -> Self {
         Self {
             core: core.clone(),
@@ -91,7 +87,6 @@ impl Retention {
             cuts: cuts::Cuts::new(core, data_plane),
             snapshots: snapshots.clone(),
             volumes: volumes.clone(),
-            imports: imports.clone(),
             schedule_failure: Mutex::default(),
             point_failures: Mutex::default(),
             window_faults: Mutex::default(),
@@ -359,30 +354,6 @@ impl Retention {
         let is_short =
             has_windows && self.is_pool_short(report).await && !self.volumes.discard_incoming_copies().await;
         quorum.lease().set_short_of_space(is_short);
-    }
-
-    /// Deletes a snapshot of a volume that this node serves.
-    pub async fn delete_snapshot(&self, request: messages::DeleteSnapshotRequest) -> Result<(), Refusal> {
-        let volume: VolumeName = request.volume.parse()?;
-        let (id, _) = self.core.find(&volume)?;
-        let wanted = self.snapshots.snapshot_named(id, &volume, &request.name).await?;
-        self.imports.check_not_needed_by_import(id, &request.name)?;
-        self.snapshots.check_not_shown(&volume, &wanted)?;
-        self.core.announce_discard(id, message!("impact-snapshot-deleted", volume, snapshot = request.name));
-        if !request.deferred {
-            self.volumes.purge_deleted_clones(&wanted).await?;
-        }
-        match self.snapshots.drop_snapshot(&volume, &wanted).await {
-            Err(Refusal::Impossible(_)) if request.deferred => {
-                self.snapshots.defer_deletion(&volume, &wanted).await?
-            }
-            // A snapshot that was taken for a clone may have followed that clone already.
-            Ok(()) | Err(Refusal::NotFound(_)) => {}
-            Err(refusal) => return Err(refusal),
-        }
-        let message = message!("snapshot-deleted", volume, snapshot = request.name);
-        self.core.events.log_info("snapshot-deleted", message, &[("volume", volume.to_string())]);
-        Ok(())
     }
 }
 

@@ -18,6 +18,7 @@ use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
 use gemel_node::engine::VolumeSnapshot;
+use gemel_plan::volumes::clones::stem;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 impl Snapshots {
@@ -47,7 +48,7 @@ impl Snapshots {
     }
 
     /// Drops the clone snapshots and the deleted snapshots of a volume that no clone needs.
-    pub(crate) async fn drop_unused_clone_snapshots(
+    pub async fn drop_unused_clone_snapshots(
         &self,
         id: VolumeId,
         volume: &VolumeName,
@@ -80,26 +81,6 @@ impl Snapshots {
         self.core.apply_together(dropped.into_iter().map(forget).collect()).await.map(drop)
     }
 
-    /// Hides a snapshot, and drops it once nothing needs it.
-    pub(crate) async fn defer_deletion(
-        &self,
-        volume: &VolumeName,
-        snapshot: &VolumeSnapshot,
-    ) -> Result<(), Refusal> {
-        if snapshot.record.is_protected(self.time_for(&snapshot.record)) {
-            return Err(self.protected(volume, &snapshot.record));
-        }
-        let is_export = |record: &VolumeRecord| {
-            record.is_snapshot_export
-                && record.origin.as_ref().is_some_and(|origin| origin.version() == snapshot.version)
-        };
-        // Hosts have access to it under its name.
-        if self.core.state().clones(snapshot.volume).any(is_export) {
-            return self.check_not_cloned(volume, snapshot);
-        }
-        self.hide(snapshot).await
-    }
-
     pub(super) async fn hide(&self, snapshot: &VolumeSnapshot) -> Result<(), Refusal> {
         if self.core.state().deleted_snapshots(snapshot.volume).contains(&snapshot.record.id) {
             return Ok(());
@@ -130,31 +111,6 @@ impl Snapshots {
         due
     }
 
-    /// Refuses if a clone needs the snapshot, or may come to need it. The caller holds the change lock.
-    pub(super) fn check_not_cloned(
-        &self,
-        volume: &VolumeName,
-        snapshot: &VolumeSnapshot,
-    ) -> Result<(), Refusal> {
-        let name = &snapshot.record.name;
-        if self.is_cloning(snapshot) {
-            return Err(Refusal::Impossible(message!("snapshot-clone-pending", volume, snapshot = name)));
-        }
-        let (id, version) = (snapshot.volume, snapshot.version);
-        self.core.look(|state| match state.clone_of_snapshot(id, version) {
-            None => Ok(()),
-            Some((clone, false)) => {
-                Err(Refusal::Impossible(message!("snapshot-needed-by-clone", volume, snapshot = name, clone)))
-            }
-            Some((clone, true)) => Err(Refusal::Impossible(message!(
-                "snapshot-needed-by-deleted-clone",
-                volume,
-                snapshot = name,
-                clone
-            ))),
-        })
-    }
-
     /// Whether a clone needs the snapshot, or may come to need it.
     pub(crate) fn is_cloned(&self, snapshot: &VolumeSnapshot) -> bool {
         let is_known = self.core.state().clone_of_snapshot(snapshot.volume, snapshot.version).is_some();
@@ -180,7 +136,7 @@ impl Snapshots {
         state.clones(snapshot.volume).filter(is_of).map(|record| record.name.to_string()).collect()
     }
 
-    fn is_cloning(&self, snapshot: &VolumeSnapshot) -> bool {
+    pub(crate) fn is_cloning(&self, snapshot: &VolumeSnapshot) -> bool {
         let epoch = self.cloning.lock().pending.get(&(snapshot.volume, snapshot.version)).copied();
         self.core.state().is_being_cloned(snapshot.volume)
             || epoch.is_some_and(|epoch| {
@@ -204,18 +160,6 @@ impl Snapshots {
     }
 }
 
-/// Whether a snapshot has one of the names that cloning gives for `clone`.
-pub(crate) fn is_named_for(snapshot: &str, clone: &VolumeName) -> bool {
-    // No volume name has an underscore. Earlier releases did not shorten the name.
-    snapshot.split('_').next() == Some(&stem(clone))
-        || snapshot.strip_prefix("clone-") == Some(clone.as_str())
-}
-
-/// The first choice of name. It leaves room for a number.
-fn stem(clone: &VolumeName) -> String {
-    format!("clone-{clone}").chars().take(120).collect()
-}
-
 /// The state of cloning on this node.
 #[derive(Default)]
 pub(super) struct Cloning {
@@ -231,17 +175,3 @@ type Circumstances = (u32, bool, BTreeSet<u64>);
 
 /// The mark is a group number. Real groups have random numbers.
 pub(crate) const MARK: u64 = u64::from_le_bytes(*b"gemelCLN");
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_repeated_request_recognizes_the_snapshot_of_its_clone() {
-        let is_for = |snapshot: &str, clone: &str| is_named_for(snapshot, &clone.parse().unwrap());
-        assert!(is_for("clone-test", "test") && is_for("clone-test_12", "test"));
-        assert!(!is_for("clone-test-2", "test") && !is_for("monday", "test"));
-        let long = "v".repeat(122);
-        assert!(is_for(&stem(&long.parse().unwrap()), &long) && is_for(&format!("clone-{long}"), &long));
-    }
-}

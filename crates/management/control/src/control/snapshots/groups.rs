@@ -1,7 +1,6 @@
 //! Group snapshots: snapshots of several volumes at the same point in time. If both nodes serve some of the volumes,
 //! one node leads, and each takes its own snapshots in lockstep with the other ([`gemel_volume::GroupParticipant`]).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,17 +15,19 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::for_clones::MARK;
-use super::{Snapshots, checked, refusal};
+use super::{Snapshots, or_repeat, refusal};
 use crate::control::status;
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::Rejection;
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_jobs::group_rollback::abridged;
 use gemel_message::{ToMessage, message};
 use gemel_node::engine::{EngineError, Request};
 use gemel_node::importing::check_snapshot;
 use gemel_node::peer_clients::{forwarded, next_answer};
+use gemel_plan::snapshots::{NewSnapshots, checked};
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     CreateSnapshotGroupRequest, JoinSnapshotGroupRequest, JoinSnapshotGroupResponse, ListSnapshotsResponse,
@@ -55,11 +56,18 @@ impl Snapshots {
     /// serves some of them.
     pub async fn create_snapshot_group(
         &self,
-        request: CreateSnapshotGroupRequest,
+        planned: NewSnapshots,
         reach: impl AsyncFnOnce(NodeName) -> Result<Option<ManagementClient<Channel>>, Status>,
     ) -> Result<Vec<Snapshot>, Refusal> {
-        self.wait_for_imports(&request.volumes).await;
-        self.take_group(request, None, reach).await
+        match planned {
+            NewSnapshots::Known(snapshots) => Ok(snapshots),
+            NewSnapshots::Due(request) => {
+                let if_not_exists = request.if_not_exists;
+                self.take_group(request, None, reach)
+                    .await
+                    .map_err(|refusal| or_repeat(refusal, if_not_exists))
+            }
+        }
     }
 
     /// The same, or with the mark of a policy's schedule.
@@ -74,7 +82,6 @@ impl Snapshots {
         let members = self.members(&group.volumes)?;
         let number = mark.unwrap_or(Self::record(&name, (SnapshotKind::Manual, None))?.id);
         let join = JoinSnapshotGroupRequest { group: Some(group.clone()), number };
-        gemel_rpc::intent::before_change().await;
         // Connect before the hosts are quiesced.
         let other = match members.iter().map(|member| &member.node).find(|node| **node != self.core.node) {
             None => None,
@@ -131,7 +138,7 @@ impl Snapshots {
         let roster = gemel_cluster::state::roster::Roster { series, since_unix_ms, members };
         if self.core.state().is_new_roster(&roster) {
             let command = gemel_cluster::state::Command::AddRoster(roster);
-            let _ = crate::control::gate::aside(self.core.change(command)).await;
+            let _ = self.core.change(command).await;
         }
     }
 
@@ -310,26 +317,15 @@ impl Snapshots {
             .collect())
     }
 
-    /// Refuses volumes that can have no group snapshot now.
-    pub(crate) fn check_group(&self, volumes: &[String]) -> Result<(), Refusal> {
-        self.members(volumes).map(drop)
-    }
-
     /// The volumes of a group, sorted by name.
     fn members(&self, volumes: &[String]) -> Result<Vec<GroupVolume>, Refusal> {
-        let volumes = volumes.iter().map(|volume| volume.parse());
-        let volumes = volumes.collect::<Result<BTreeSet<VolumeName>, _>>()?;
-        if !(1..=MAX_GROUP_VOLUMES).contains(&volumes.len()) {
-            return Err(Refusal::Invalid(message!("group-size-invalid", max = MAX_GROUP_VOLUMES)));
-        }
-        volumes.iter().try_for_each(|volume| self.core.check_not_replica(volume))?;
-        let state = self.core.state();
-        let member = |volume: VolumeName| {
-            let record = state.volume(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
-            check_snapshot(&state, record.id, "").map_err(Refusal::Impossible)?;
-            Ok(GroupVolume { id: record.id, volume, node: record.primary.clone(), epoch: record.epoch })
+        let member = |record: &VolumeRecord| GroupVolume {
+            id: record.id,
+            volume: record.name.clone(),
+            node: record.primary.clone(),
+            epoch: record.epoch,
         };
-        volumes.into_iter().map(member).collect()
+        Ok(gemel_plan::snapshots::group(&self.core.state(), volumes)?.into_iter().map(member).collect())
     }
 
     /// A volume may be deleted while its group waits for the site's commands. A schedule also leaves out a retired one.
@@ -405,7 +401,5 @@ const PLACEMENT_KEY: &str = "gemel-group-placement";
 const TIME_CHARS: usize = "2027-01-31T14:03:05Z".len();
 /// Timeout for the other node to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum number of volumes in a group.
-pub(crate) const MAX_GROUP_VOLUMES: usize = 1024;
 /// The placement of a larger group is sent as a hash.
 const MAX_LISTED_VOLUMES: usize = 64;

@@ -22,12 +22,11 @@ use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
-use gemel_model::impact::Change;
 use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
 use gemel_node::importing;
 use gemel_node::snapshot_commands::SnapshotCommands;
 use gemel_node::steady_clock::SteadyClock;
-use gemel_rpc::intent;
+use gemel_plan::snapshots::{DeletedSnapshot, NewSnapshot, Rollback, check_not_cloned, find};
 use gemel_rpc::management as messages;
 use gemel_rpc::time::show_seconds;
 use gemel_store_api::{MAX_SNAPSHOTS, StoreError};
@@ -69,58 +68,42 @@ impl Snapshots {
     }
 
     /// Takes a snapshot of a volume that this node serves.
-    pub async fn create_snapshot(
-        &self,
-        request: messages::CreateSnapshotRequest,
-    ) -> Result<messages::Snapshot, Refusal> {
-        let volume: VolumeName = request.volume.parse()?;
-        let (id, _) = self.core.find(&volume)?;
-        let (name, protected_until_unix_ms) = checked(request.name, request.protected_until_ms, now_ms())?;
-        if self.foresees_name_clash(id, &volume, &name).await? {
-            return Err(Refusal::Exists(message!("volume-snapshot-exists", volume, snapshot = name)));
-        }
-        self.wait_for_imports(&[&volume]).await;
-        // Before the hosts are quiesced, which also ends a dry run.
-        self.check_may_take(id, &volume, "")?;
-        let taking = self.take(id, &volume, &name, (SnapshotKind::Manual, protected_until_unix_ms));
-        let taken = match request.crash_consistent {
-            true => taking.await?,
-            false => self.with_hosts_quiesced(&[&volume], &name, false, taking).await?,
+    pub async fn create_snapshot(&self, planned: NewSnapshot) -> Result<messages::Snapshot, Refusal> {
+        let (record, request) = match planned {
+            NewSnapshot::Known(volume, snapshot) => return Ok(self.snapshot_message(&volume, &snapshot)),
+            NewSnapshot::Due(record, request) => (record, request),
         };
+        let (id, volume, name) = (record.id, &record.name, &request.name);
+        let taking = self.take(id, volume, name, (SnapshotKind::Manual, request.protected_until_ms));
+        let taken = match request.crash_consistent {
+            true => taking.await,
+            false => self.with_hosts_quiesced(&[volume], name, false, taking).await,
+        };
+        let taken = self
+            .snapshot_message(volume, &taken.map_err(|refusal| or_repeat(refusal, request.if_not_exists))?);
         let message = message!("snapshot-created", volume, snapshot = name);
         self.core.events.log_info("snapshot-created", message, &[("volume", volume.to_string())]);
-        let taken = self.snapshot_message(&volume, &taken);
-        self.record_roster(None, [(id, volume)].into(), taken.taken_ms).await;
+        self.record_roster(None, [(id, volume.clone())].into(), taken.taken_ms).await;
         Ok(taken)
     }
 
     /// Gives imports a little time to end. The caller must not hold the change lock, which they need for that.
-    async fn wait_for_imports(&self, volumes: &[impl ToString]) {
+    pub async fn wait_for_imports(&self, volumes: &[VolumeId]) {
         let deadline = Instant::now() + IMPORT_WAIT;
-        for name in volumes.iter().filter_map(|name| name.to_string().parse::<VolumeName>().ok()) {
-            let may_end = |state: &ControlState| {
-                state.volume(&name).is_some_and(|record| importing::ends_by_itself(state, record))
-            };
-            while self.core.look(may_end) && Instant::now() < deadline {
-                tokio::time::sleep(IMPORT_WAIT / 100).await;
-            }
+        let may_end = |state: &ControlState| {
+            volumes
+                .iter()
+                .filter_map(|id| state.volume_by_id(*id))
+                .any(|record| importing::ends_by_itself(state, record))
+        };
+        while self.core.look(may_end) && Instant::now() < deadline {
+            tokio::time::sleep(IMPORT_WAIT / 100).await;
         }
     }
 
     /// Waits for the snapshots and rollbacks that were allowed before an import was recorded. Its first write must follow them.
     pub(super) async fn wait_until_taken(&self) {
         drop(self.taking.write().await);
-    }
-
-    /// Whether this is a dry run, and the volume has a snapshot of this name. A real call learns that from the data plane.
-    async fn foresees_name_clash(
-        &self,
-        id: VolumeId,
-        volume: &VolumeName,
-        name: &str,
-    ) -> Result<bool, Refusal> {
-        Ok(intent::is_dry_run()
-            && self.list(id, volume).await?.iter().any(|snapshot| snapshot.record.name == name))
     }
 
     /// The snapshots of one volume that this node serves or, if `volume` is empty, of all of them. Oldest first.
@@ -155,39 +138,41 @@ impl Snapshots {
         Ok(snapshots)
     }
 
-    /// Rolls a volume that this node serves back to a snapshot or recovery point. Returns the snapshot that preserves
-    /// its previous contents. `sessions` is the number of host sessions on the volume, across all nodes.
+    /// Deletes a snapshot whose purged clones have been freed.
+    pub async fn delete_snapshot(
+        &self,
+        DeletedSnapshot { volume, snapshot, is_hidden }: &DeletedSnapshot,
+    ) -> Result<(), Refusal> {
+        let deleted = match is_hidden {
+            true => {
+                self.check_again(snapshot.volume);
+                self.data_plane.catch_up().await
+            }
+            false => self.drop_snapshot(volume, snapshot).await,
+        };
+        // A snapshot that was taken for a clone may have followed that clone already.
+        deleted
+            .or_else(|refusal| if matches!(refusal, Refusal::NotFound(_)) { Ok(()) } else { Err(refusal) })?;
+        let message = message!("snapshot-deleted", volume, snapshot = snapshot.record.name);
+        self.core.events.log_info("snapshot-deleted", message, &[("volume", volume.to_string())]);
+        Ok(())
+    }
+
+    /// Rolls a volume that this node serves back. Returns the snapshot that preserves its previous contents.
     pub async fn roll_back(
         &self,
-        request: messages::RollBackSnapshotRequest,
-        sessions: u64,
+        Rollback { volume, to: wanted, discards }: Rollback,
     ) -> Result<messages::Snapshot, Refusal> {
-        let volume: VolumeName = request.volume.parse()?;
-        let (id, _) = self.core.find(&volume)?;
-        self.core.check_writable(&volume)?;
-        self.wait_for_imports(&[&volume]).await;
-        let wanted = match request.at_ms {
-            Some(at_ms) => self.recovery_point_at(id, &volume, at_ms).await?,
-            None => self.snapshot_named(id, &volume, &request.name).await?,
-        };
-        let record = self.core.record_of(&volume)?;
-        self.check_snapshot_fits(&volume, record.size_bytes, &wanted).await?;
-        if sessions > 0 && !request.force {
-            return Err(Refusal::Impossible(message!("rollback-volume-has-sessions", volume, sessions)));
-        }
+        let id = wanted.volume;
+        // An import may have begun since the plan.
         let taking = self.taking.read().await;
         let end_import = importing::ending_by_rollback(&self.core.state(), id, &volume, &wanted.record.name)
             .map_err(Refusal::Impossible)?;
-        self.core.end_formatting(&volume).await?;
         let (listed, stem) =
             (self.list_stored(id, &volume).await?, format!("before-rollback-{}", show_seconds(now_ms())));
         let name = free_name(&listed, &stem);
         let before = Self::record(&name, (SnapshotKind::Manual, None))?;
         let (to, name) = (wanted.version, &wanted.record.name);
-        if request.discard {
-            self.core.announce_discard(id, message!("impact-contents-discarded", volume));
-        }
-        self.approve_rewriting(&[record], &[to], request.discard).await?;
         let kept = self.data_plane.ask(|reply| Request::RollBack(id, to, before, reply)).await;
         drop(taking);
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
@@ -195,7 +180,7 @@ impl Snapshots {
         if let Some(command) = end_import {
             self.core.change(command).await?;
         }
-        if request.discard {
+        if discards {
             // The store needs it only at the moment of the rollback.
             self.drop_snapshot(&volume, &kept).await.map_err(|reason| {
                 Refusal::Impossible(message!(
@@ -214,42 +199,13 @@ impl Snapshots {
         Ok(self.snapshot_message(&volume, &kept))
     }
 
-    /// Predicts what gives way to a rollback to `targets`. It writes at most the volumes' sizes, so the blocks are
-    /// counted only if that much would cost something, and only this node's can be.
-    pub(super) async fn approve_rewriting(
-        &self,
-        records: &[VolumeRecord],
-        targets: &[Version],
-        discard: bool,
-    ) -> Result<(), Refusal> {
-        let mut growth = Vec::from_iter(records.iter().map(|record| (record.id, record.size_bytes)));
-        let (state, is_harmless) =
-            (self.core.state(), self.core.is_harmless(&Change::Grow(growth.clone())).await);
-        for ((own, to), (_, bytes)) in records.iter().zip(targets).zip(&mut growth) {
-            // A window's recovery points keep the contents that are discarded.
-            let frees_space = discard && state.window_in_effect(own).is_none();
-            if is_harmless || !own.in_sync.contains(&self.core.node) {
-                *bytes = if frees_space { 0 } else { *bytes };
-                continue;
-            }
-            *bytes = self.rollback_bytes(own.id, *to).await;
-            if frees_space {
-                *bytes = bytes.saturating_sub(self.discarded_bytes(own).await.unwrap_or(u64::MAX));
-            }
-        }
-        match growth.iter().all(|(_, bytes)| *bytes == 0) {
-            true => Ok(()),
-            false => self.core.approve(Change::Grow(growth)).await,
-        }
-    }
-
     /// What a rollback to this snapshot writes. The rollback itself reports a damaged map.
-    async fn rollback_bytes(&self, id: VolumeId, to: Version) -> u64 {
+    pub(super) async fn rollback_bytes(&self, id: VolumeId, to: Version) -> u64 {
         self.data_plane.ask(|reply| Request::RollbackBytes(id, Some(to), reply)).await.unwrap_or(0)
     }
 
     /// An estimate of what discarding a volume's contents frees: its newest snapshot keeps all that is older. Only the primary knows.
-    async fn discarded_bytes(&self, record: &VolumeRecord) -> Option<u64> {
+    pub(super) async fn discarded_bytes(&self, record: &VolumeRecord) -> Option<u64> {
         let newest = self.list_stored(record.id, &record.name).await.ok()?.pop()?;
         let used_bytes = self.data_plane.report().await.ok()?.volume(record.id)?.used_bytes;
         Some(used_bytes.min(self.rollback_bytes(record.id, newest.version).await))
@@ -279,11 +235,7 @@ impl Snapshots {
         volume: &VolumeName,
         name: &str,
     ) -> Result<VolumeSnapshot, Refusal> {
-        let listed = self.list(id, volume).await?;
-        listed
-            .into_iter()
-            .rfind(|snapshot| snapshot.record.name == name)
-            .ok_or_else(|| Refusal::NotFound(message!("snapshot-name-not-found", volume, snapshot = name)))
+        find(&self.list(id, volume).await?, volume, name)
     }
 
     pub(super) async fn take(
@@ -303,7 +255,8 @@ impl Snapshots {
         record: SnapshotRecord,
     ) -> Result<VolumeSnapshot, Refusal> {
         let _taking = self.taking.read().await;
-        self.check_may_take(id, volume, &record.name)?;
+        self.core.check_not_replica(volume)?;
+        importing::check_snapshot(&self.core.state(), id, &record.name).map_err(Refusal::Impossible)?;
         let name = record.name.clone();
         let taken =
             self.data_plane.ask(|reply| Request::TakeSnapshots(vec![(id, record)], None, reply)).await;
@@ -311,12 +264,6 @@ impl Snapshots {
         taken.ok_or_else(|| {
             Refusal::Broken(message!("snapshot-missing-after-creation", volume, snapshot = name))
         })
-    }
-
-    /// Refuses a snapshot of a replica, or of a volume that an import is changing.
-    fn check_may_take(&self, id: VolumeId, volume: &VolumeName, name: &str) -> Result<(), Refusal> {
-        self.core.check_not_replica(volume)?;
-        importing::check_snapshot(&self.core.state(), id, name).map_err(Refusal::Impossible)
     }
 
     pub(super) fn record(
@@ -405,11 +352,8 @@ impl Snapshots {
     ) -> Result<bool, Refusal> {
         // The lock keeps the snapshot from being cloned meanwhile.
         let _change_lock = self.core.change_lock().await;
-        self.check_not_cloned(volume, snapshot)?;
+        check_not_cloned(&self.core.state(), volume, snapshot, self.is_cloning(snapshot))?;
         let VolumeSnapshot { volume: id, version, record } = snapshot;
-        if intent::is_dry_run() {
-            self.check_unprotected(volume, std::slice::from_ref(&snapshot.record))?;
-        }
         match self.data_plane.ask(|reply| Request::DropSnapshot(*id, *version, now_ms, reply)).await {
             Ok(()) => Ok(true),
             Err(EngineError::Snapshot(SnapshotError::RollingBack)) => Ok(false),
@@ -464,22 +408,6 @@ impl Snapshots {
             true => Err(Refusal::Invalid(message!("snapshot-larger-than-volume", volume, snapshot = name))),
         }
     }
-
-    pub(super) fn check_not_shown(
-        &self,
-        volume: &VolumeName,
-        snapshot: &VolumeSnapshot,
-    ) -> Result<(), Refusal> {
-        let VolumeSnapshot { volume: id, version, record } = snapshot;
-        match self.core.state().replication(*id).is_some_and(|replication| replication.needs(*version)) {
-            true => Err(Refusal::Impossible(message!(
-                "snapshot-needed-by-replica",
-                volume,
-                snapshot = record.name
-            ))),
-            false => Ok(()),
-        }
-    }
 }
 
 /// `stem`, with a number if one of the `listed` snapshots has that name.
@@ -488,23 +416,12 @@ fn free_name(listed: &[VolumeSnapshot], stem: &str) -> String {
     names.find(|name| listed.iter().all(|snapshot| snapshot.record.name != *name)).unwrap_or_default()
 }
 
-/// Validates a snapshot's name and the end of its protection. An empty name defaults to the current time.
-fn checked(
-    name: String,
-    protected_until_ms: Option<u64>,
-    now_ms: u64,
-) -> Result<(String, Option<u64>), Refusal> {
-    let name = if name.is_empty() { show_seconds(now_ms) } else { name };
-    if !SnapshotRecord::is_name(&name) {
-        return Err(Refusal::Invalid(message!("snapshot-name-not-allowed", name = name.escape_debug())));
+/// Has a request planned again that is content with a snapshot which another one has just taken.
+fn or_repeat(refusal: Refusal, if_not_exists: bool) -> Refusal {
+    match refusal {
+        Refusal::Exists(message) if if_not_exists => Refusal::Elsewhere(message),
+        refusal => refusal,
     }
-    if protected_until_ms.is_some_and(|until| until <= now_ms) {
-        return Err(Refusal::Invalid(message!("protection-date-in-past")));
-    }
-    if protected_until_ms.is_some_and(|until| until - now_ms > MAX_PROTECTION_MS) {
-        return Err(Refusal::Invalid(message!("protection-date-too-far")));
-    }
-    Ok((name, protected_until_ms))
 }
 
 pub(super) fn refusal(volume: &VolumeName, name: &str, error: EngineError) -> Refusal {
@@ -541,23 +458,10 @@ pub(super) fn is_on_schedule(record: &VolumeRecord) -> bool {
 const MEASURING_TIME: Duration = Duration::from_secs(2);
 /// Usually enough to undo an import.
 const IMPORT_WAIT: Duration = Duration::from_secs(10);
-/// Ten years, with their leap days.
-const MAX_PROTECTION_MS: u64 = 3653 * 86_400_000;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn nothing_is_protected_for_ever() {
-        let now_ms = 1_800_000_000_000;
-        let until = |until_ms| checked("x".to_owned(), Some(until_ms), now_ms).map(|checked| checked.1);
-        let last_ms = now_ms + MAX_PROTECTION_MS;
-        assert_eq!(until(last_ms).unwrap(), Some(last_ms));
-        for (until_ms, why) in [(now_ms, "in the past"), (last_ms + 1, "10 years"), (u64::MAX, "10 years")] {
-            assert!(until(until_ms).unwrap_err().to_string().contains(why), "{until_ms}");
-        }
-    }
 
     #[test]
     fn the_snapshot_limit_error_names_the_volume_and_the_remedy() {

@@ -5,21 +5,18 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::Snapshots;
 use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::Clocks;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
-use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};
+use gemel_node::engine::{Request, VolumeSnapshot};
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
 use gemel_peer::quorum::clock_ms;
 use gemel_rpc::management as messages;
-use gemel_rpc::time::show as show_time;
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// Loads this node's saved protection clock.
@@ -50,7 +47,12 @@ impl Snapshots {
 
     /// The time to compare with the end of this snapshot's protection.
     pub(crate) fn time_for(&self, record: &SnapshotRecord) -> u64 {
-        self.clock.read_for(record.taken_unix_ms, now_ms(), clock_ms())
+        self.time_since(record.taken_unix_ms)
+    }
+
+    /// The time to compare with the end of a period that began then.
+    pub(crate) fn time_since(&self, began_unix_ms: u64) -> u64 {
+        self.clock.read_for(began_unix_ms, now_ms(), clock_ms())
     }
 
     /// Saves the protection clock periodically, and warns when the system clock runs ahead of it.
@@ -128,25 +130,6 @@ impl Snapshots {
         forced.map(|record| (record.id, record.name.clone())).collect()
     }
 
-    /// The records of a volume's snapshots. For a local volume that is out of service, they are read from the pool, provided
-    /// that the pool is online.
-    pub(crate) async fn records(
-        &self,
-        id: VolumeId,
-        volume: &VolumeName,
-        report: &EngineReport,
-    ) -> Result<Vec<SnapshotRecord>, Refusal> {
-        // Such a volume may be missing from the pool, and no other copy counts.
-        let is_only_here = self.core.state().volume_by_id(id).is_some_and(|record| {
-            record.redundancy == Redundancy::Local || record.is_forced_onto(&self.core.node)
-        });
-        Ok(if is_only_here && !report.pool.offline && report.volume(id).is_none() {
-            readable(volume, &self.data_plane.ask(|reply| Request::SnapshotRecords(id, reply)).await?)?
-        } else {
-            self.list(id, volume).await?.into_iter().map(|snapshot| snapshot.record).collect()
-        })
-    }
-
     /// Refuses if one of these snapshots is protected.
     pub(crate) fn check_unprotected(
         &self,
@@ -160,13 +143,7 @@ impl Snapshots {
     }
 
     pub(super) fn protected(&self, volume: &VolumeName, record: &SnapshotRecord) -> Refusal {
-        let SnapshotRecord { name, protected_until_unix_ms, .. } = record;
-        let until_ms = protected_until_unix_ms.unwrap_or_default();
-        let left_s = until_ms.saturating_sub(self.time_for(record)) / 1000;
-        let (until, left) = (show_time(until_ms), humantime::format_duration(Duration::from_secs(left_s)));
-        let message =
-            message!("snapshot-still-protected", volume, snapshot = name, until, node = self.core.node, left);
-        Refusal::Impossible(message)
+        gemel_plan::snapshots::still_protected(volume, record, &self.core.node, self.time_for(record))
     }
 
     /// The current time on the system clock, the protection clock and the uptime clock.
@@ -175,39 +152,7 @@ impl Snapshots {
     }
 }
 
-/// Decodes a volume's snapshot records. Refuses if one is unreadable, because that snapshot may be protected.
-fn readable(volume: &VolumeName, records: &[Bytes]) -> Result<Vec<SnapshotRecord>, Refusal> {
-    let read = records.iter().map(|record| SnapshotRecord::decode(record));
-    read.collect::<Result<_, _>>()
-        .map_err(|error| Refusal::Impossible(message!("snapshot-protection-unknown", volume, error)))
-}
-
 /// How often the clock is saved. It can lose this much time when the machine is powered off.
 const SAVE_PERIOD: Duration = Duration::from_secs(60);
 /// A warning is raised when the clocks differ by this much, and again each time the difference grows by as much.
 const CLOCK_WARNING_MS: u64 = 3_600_000;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use gemel_volume::snapshot::SnapshotKind;
-
-    #[test]
-    fn protection_is_read_from_the_snapshot_records_in_the_pool() {
-        let record = SnapshotRecord {
-            id: 1,
-            name: "kept".to_owned(),
-            taken_unix_ms: 1000,
-            protected_until_unix_ms: Some(9000),
-            kind: SnapshotKind::Manual,
-            group: None,
-        };
-        let volume = "v".parse().unwrap();
-        let bytes = Bytes::from(record.encode());
-        assert!(readable(&volume, &[]).unwrap().is_empty());
-        assert_eq!(readable(&volume, std::slice::from_ref(&bytes)).unwrap(), [record]);
-        let of_another_release = Bytes::from_static(&[99]);
-        let why = readable(&volume, &[bytes, of_another_release]).unwrap_err().to_string();
-        assert!(why.contains("cannot determine whether"), "{why}");
-    }
-}

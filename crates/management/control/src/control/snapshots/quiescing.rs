@@ -47,7 +47,6 @@ impl Snapshots {
         is_scheduled: bool,
         taking: impl Future<Output = Result<T, Refusal>>,
     ) -> Result<T, Refusal> {
-        gemel_rpc::intent::before_change().await;
         let place = self.core.look(|state| {
             let record = state.volume(volumes.first()?)?;
             let policies: Vec<_> = state.policies_of(record).map(|(name, _)| name.as_str()).collect();

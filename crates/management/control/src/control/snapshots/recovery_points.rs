@@ -6,7 +6,6 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_message::message;
 use gemel_node::engine::{Request, VolumeSnapshot};
-use gemel_rpc::intent::is_dry_run;
 use gemel_rpc::time::{show as show_time, show_seconds};
 use gemel_store_api::{RecoveryPointTimes, kept_since};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
@@ -32,7 +31,6 @@ impl Snapshots {
         });
         let points = if has_window { points } else { Vec::new() };
         let RecoveryPoint { version, times } = select_recovery_point(volume, &points, at_ms, now_ms)?;
-        self.outlast_clone(id, &points, version).await;
         let RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms } = times;
         let record = SnapshotRecord {
             id: taken_unix_ms.max(1),
@@ -47,12 +45,15 @@ impl Snapshots {
 
     /// Takes another point before the last one that no clone needs can become an origin. The next primary would take a window of
     /// nothing but origins for closed.
-    async fn outlast_clone(&self, id: VolumeId, points: &[RecoveryPoint], origin: Version) {
+    pub(crate) async fn outlast_clone(&self, id: VolumeId, origin: Version) {
+        let Ok(points) = self.data_plane.ask(|reply| Request::ListRecoveryPoints(id, reply)).await else {
+            return;
+        };
         let cloned = self.cloned_snapshots(id);
         let origins = [cloned.as_slice(), &[origin]].concat();
         let is_whole =
             self.core.look(|state| state.volume_by_id(id).is_some_and(|record| !record.is_being_imported()));
-        if is_whole && !is_dry_run() && points.iter().all(|point| origins.contains(&point.version)) {
+        if is_whole && points.iter().all(|point| origins.contains(&point.version)) {
             // A primary that has just begun must first judge the window by the clones that exist.
             for cloned in [cloned, origins] {
                 // The restore matters more than the window.

@@ -23,7 +23,7 @@ use gemel_jobs::damage::VerifiedPart;
 use gemel_jobs::verification::{Verification, not_in_sync, obstacle};
 use gemel_node::engine::Request;
 use gemel_node::remembered::Remembered;
-use gemel_rpc::management as messages;
+use gemel_plan::volumes::Verify;
 
 /// The verifications that this node coordinates.
 pub struct Verifications {
@@ -62,14 +62,9 @@ impl Verifications {
         record.is_some_and(|record| has_copy(&record, node))
     }
 
-    /// Starts or cancels a verification. Only one in the background may have to wait from the start.
-    pub async fn control(&self, request: &messages::VerifyVolumeRequest) -> Result<(), Refusal> {
-        let record = self.core.record_of(&request.name.parse()?)?;
-        if !request.cancel && !request.background {
-            self.check_comparable(&record)?;
-        }
-        gemel_rpc::intent::before_change().await;
-        if request.cancel {
+    /// Starts or cancels a verification.
+    pub async fn control(&self, Verify { record, is_cancelled, is_background }: &Verify) {
+        if *is_cancelled {
             let mut records = self.records.lock();
             records
                 .volumes
@@ -77,14 +72,13 @@ impl Verifications {
                 .filter(|verification| verification.done.next.is_some())
                 .into_iter()
                 .for_each(Verification::end);
-        } else if request.background {
+        } else if *is_background {
             self.start(record.id, true);
-            return Ok(()); // it is saved later, with the many that follow
+            return; // it is saved later, with the many that follow
         } else {
             self.start(record.id, false);
         }
         self.records.save().await;
-        Ok(())
     }
 
     /// Starts a verification in the background, if this node coordinates it.

@@ -1,15 +1,10 @@
 //! Opens and lists volumes.
 
-mod adoption;
-pub(super) mod batch;
-pub(super) mod clones;
-mod deleted_names;
+mod creation;
 mod deletion;
-pub(super) mod mirroring;
 mod placement;
-pub(crate) mod rebalance;
 mod reclaim;
-pub(super) mod retained;
+mod retained;
 pub(super) mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,15 +19,15 @@ use super::snapshots::Snapshots;
 use super::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
-use gemel_cluster::name::{NodeName, VolumeName};
+use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::message;
 use gemel_model::conditions::quotas::QuotaUse;
 use gemel_node::engine::{EngineError, EngineReport, Request, VolumeSpec};
+use gemel_node::internal_requests::GroupRequest;
 use gemel_node::volume_spec::volume_spec;
-use gemel_plan::Caller;
-use gemel_plan::volumes::{identity, placement::primary_for_new};
+use gemel_plan::volumes::identity;
 use gemel_replication::Activities;
 use gemel_rpc::management as messages;
 
@@ -73,25 +68,6 @@ impl Volumes {
             opened: Mutex::default(),
             open_failures: Mutex::default(),
         }
-    }
-
-    /// The node that serves a new volume, given the one that a request names.
-    pub(super) fn primary_for_new(&self, given: &str, is_mirrored: bool) -> Result<NodeName, Refusal> {
-        primary_for_new(&self.commits.begin(Caller::NODE), given, is_mirrored)
-    }
-
-    /// Has `recording` add a volume to the control state, and serves it. The caller holds the change lock.
-    pub(super) async fn create_with<T>(
-        &self,
-        name: &VolumeName,
-        is_mirrored: bool,
-        recording: impl Future<Output = Result<T, Refusal>>,
-    ) -> Result<(), Refusal> {
-        let namesake = self.deleted_namesake(name);
-        recording.await?;
-        self.report_new_name(namesake, name);
-        self.serve_new(name, is_mirrored).await?;
-        self.data_plane.store_labels(Vec::from_iter(namesake)).await
     }
 
     /// Brings a volume online that a plan has created.
@@ -153,8 +129,8 @@ impl Volumes {
         self.opened
             .lock()
             .retain(|id| state.volume_by_id(*id).is_none_or(|record| record.redundancy == Redundancy::Local));
-        for spec in self.core.volume_specs().into_iter().filter(|spec| !self.opened.lock().contains(&spec.id))
-        {
+        self.open_together().await;
+        for spec in self.closed_volumes() {
             let (id, name) = (spec.id, spec.name.clone());
             match self.open_local(spec).await {
                 Ok(()) => {
@@ -172,6 +148,31 @@ impl Volumes {
             }
         }
         are_open
+    }
+
+    fn closed_volumes(&self) -> Vec<VolumeSpec> {
+        self.core.volume_specs().into_iter().filter(|spec| !self.opened.lock().contains(&spec.id)).collect()
+    }
+
+    /// Opens a single node's new volumes with one change of the control state. After a failure, each is tried alone.
+    async fn open_together(&self) {
+        let mut specs = if self.core.quorum().is_none() { self.closed_volumes() } else { return };
+        specs.retain(|spec| spec.is_new && !self.open_failures.lock().contains_key(&spec.id));
+        let ids = BTreeSet::from_iter(specs.iter().map(|spec| spec.id));
+        if ids.len() > 1 {
+            self.opened.lock().extend(&ids);
+            if self.data_plane.ask(|reply| Request::Group(GroupRequest::Open(specs, reply))).await.is_err() {
+                self.opened.lock().retain(|id| !ids.contains(id));
+            }
+        }
+    }
+
+    /// Whether this node has opened a local volume. `None` if it has yet to try.
+    pub fn is_open(&self, id: VolumeId) -> Option<bool> {
+        match self.unopened(&self.core.state()).contains(&id) {
+            true => Some(false),
+            false => self.opened.lock().contains(&id).then_some(true),
+        }
     }
 
     /// The quota usage of the volumes that this node serves and that have a quota.
@@ -217,6 +218,15 @@ impl Volumes {
         let shown =
             self.core.look(|state| Some(self.volume_message(state, state.volume_by_id(id)?, &report)));
         Ok(shown.ok_or(Rejection::NoSuchVolumeId(id))?)
+    }
+
+    /// The same for several.
+    pub async fn volumes_by_id(&self, ids: &[VolumeId]) -> Result<Vec<messages::Volume>, Refusal> {
+        let (report, state) = (self.data_plane.report().await?, self.core.state());
+        Ok(ids
+            .iter()
+            .filter_map(|id| Some(self.volume_message(&state, state.volume_by_id(*id)?, &report)))
+            .collect())
     }
 
     /// One volume, for read-only callers. Does not wait for a hung data plane.

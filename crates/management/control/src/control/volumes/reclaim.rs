@@ -11,11 +11,10 @@ use crate::control::Refusal;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::message;
 use gemel_model::space::to_purge;
-use gemel_rpc::management::DeleteVolumeRequest;
 
 impl Volumes {
     /// Purges as many deleted volumes as the pool's shortage requires.
-    pub(super) async fn reclaim_space(&self) -> Result<(), Refusal> {
+    pub async fn reclaim_space(&self) -> Result<(), Refusal> {
         let excess_bytes = self.data_plane.certain_excess_bytes().await;
         let mut space = self.data_plane.ask_outlook().await?.space;
         if excess_bytes == 0 && space.lacking_bytes + space.lacking_mirrored_bytes > 0 {
@@ -61,14 +60,8 @@ impl Volumes {
             self.core.look(|state| gemel_replication::unused_copies(state).cloned().collect());
         let mut frees_space = false;
         for VolumeRecord { name, primary, .. } in copies {
-            let request = DeleteVolumeRequest {
-                name: name.to_string(),
-                force: false,
-                purge: true,
-                ..Default::default()
-            };
             frees_space |= match primary == self.core.node {
-                true => self.delete_volume(request).await.is_ok(),
+                true => self.discard(&name, false).await.is_ok(),
                 false => self.core.is_reachable(&primary),
             };
         }

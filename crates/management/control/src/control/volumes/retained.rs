@@ -9,39 +9,12 @@ use super::Volumes;
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::deferred::Retained;
-use gemel_cluster::state::deletion::KEEP_DELETED_MS;
 use gemel_cluster::state::volume::{MAX_VOLUMES, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, VolumeKind};
-use gemel_peer::quorum::clock_ms;
 use gemel_plan::Planner;
-use gemel_plan::volumes::identity;
-use gemel_rpc::management::{DeleteVolumeRequest, DetachCloneRequest};
-use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+use gemel_rpc::management::DetachCloneRequest;
 
 impl Volumes {
-    /// Whether a deletion may leave protected snapshots behind. A replica's must stay where a promotion finds them.
-    pub fn may_retain(&self, request: &DeleteVolumeRequest) -> bool {
-        request.deferred && request.name.parse().is_ok_and(|name| self.core.check_not_replica(&name).is_ok())
-    }
-
-    /// How long a volume that is being deleted has to stay for these snapshots, and for set-aside ones.
-    pub(super) fn retention_for(
-        &self,
-        record: &VolumeRecord,
-        snapshots: &[SnapshotRecord],
-        set_aside_until_ms: Option<u64>,
-    ) -> Option<Retained> {
-        let protected =
-            snapshots.iter().filter(|snapshot| snapshot.is_protected(self.snapshots.time_for(snapshot)));
-        let protected_until_ms =
-            protected.filter_map(|snapshot| snapshot.protected_until_unix_ms).chain(set_aside_until_ms).max();
-        // Kubernetes may know any snapshot of a claim by its handle.
-        let known = snapshots.iter().filter(|_| record.is_retired());
-        let expires_ms =
-            self.core.look(|state| known.map(|snapshot| expiry_ms(state, record, snapshot)).max());
-        protected_until_ms.or(expires_ms).map(|_| Retained { protected_until_ms, expires_ms })
-    }
-
     /// Ends holds and frees deleted origins. `started` has the clones that earlier calls have begun to detach.
     pub(crate) async fn free_kept_volumes(&self, started: &mut BTreeSet<VolumeId>) -> Result<(), Refusal> {
         let state = self.core.state();
@@ -59,7 +32,7 @@ impl Volumes {
         // The snapshots' records decide, but the other node may have set some aside.
         let time_ms = match record.forks.is_empty() {
             true => now_ms(),
-            false => self.snapshots.protection_clock().read_for(deleted_unix_ms, now_ms(), clock_ms()),
+            false => self.snapshots.time_since(deleted_unix_ms),
         };
         if record.recovery.is_some() || retained.protected_until_ms.is_none_or(|until_ms| time_ms < until_ms)
         {
@@ -111,23 +84,6 @@ impl Volumes {
     }
 }
 
-/// The name of the retained volume that has `text` as its WWID. Otherwise `text` itself.
-pub fn retained_name(state: &ControlState, text: &str) -> String {
-    let found =
-        state.retained_volumes().find(|record| identity(state, record).wwid.eq_ignore_ascii_case(text));
-    found.map_or_else(|| text.to_owned(), |record| record.name.to_string())
-}
-
-/// When a deleted volume is purged, unless clones need it.
-pub(super) fn purge_ms(state: &ControlState, record: &VolumeRecord) -> Option<u64> {
-    let (deleted_ms, retained) = (record.deleted_unix_ms?, state.retained(record.id).unwrap_or_default());
-    let kept_ms = match state.is_purge_deferred(record.id) {
-        true => Some(deleted_ms),
-        false => Some(deleted_ms.saturating_add(KEEP_DELETED_MS)).max(retained.expires_ms),
-    };
-    kept_ms.max(retained.protected_until_ms)
-}
-
 /// The retained volumes whose scope or cluster has more than three quarters of the volumes that it may have. They are kept
 /// no longer than other deleted volumes, so that they do not prevent new ones.
 pub(super) fn crowded_volumes(state: &ControlState) -> BTreeSet<VolumeId> {
@@ -141,19 +97,6 @@ pub(super) fn crowded_volumes(state: &ControlState) -> BTreeSet<VolumeId> {
         .retained_volumes()
         .filter(|record| are_all || scopes.iter().any(|scope| scope.contains(record)));
     crowded.map(|record| record.id).collect()
-}
-
-/// When its schedule would have deleted a snapshot. Without a schedule, when it was taken.
-fn expiry_ms(state: &ControlState, volume: &VolumeRecord, snapshot: &SnapshotRecord) -> u64 {
-    let schedule = match snapshot.kind {
-        SnapshotKind::Schedule { every_seconds } => volume.snapshot_schedules.every(every_seconds),
-        _ => snapshot
-            .group
-            .and_then(|mark| state.policy_schedule(mark))
-            .map(|(_, schedule)| schedule.spacing()),
-    };
-    let seconds = schedule.map_or(0, |schedule| schedule.every_seconds.saturating_mul(schedule.keep.into()));
-    snapshot.taken_unix_ms.saturating_add(seconds.saturating_mul(1000))
 }
 
 /// The clones in scopes that alone keep deleted volumes, each with those volumes.

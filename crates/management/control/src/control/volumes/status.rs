@@ -94,7 +94,7 @@ impl Volumes {
             description: record.description.clone(),
             labels: record.labels.clone(),
             deleted_ms: record.deleted_unix_ms,
-            purge_ms: super::retained::purge_ms(state, record),
+            purge_ms: gemel_plan::volumes::deletion::purge_ms(state, record),
             detach: self.detach_message(record),
             snapshot_export: record.is_snapshot_export,
             replication: replication_message(&self.replication_activities, state, record, now_ms()),
@@ -115,11 +115,6 @@ impl Volumes {
         let is_primary_up =
             || self.core.is_in_service(&record.primary) || self.core.witness_reaches_other_node();
         state_of(record, &self.core.node, report, &is_primary_up)
-    }
-
-    /// Whether a volume is out of service.
-    pub(crate) fn is_offline(&self, record: &VolumeRecord, report: &EngineReport) -> bool {
-        self.volume_state(record, report) == VolumeState::Offline
     }
 
     /// The progress of a clone that is being made independent.

@@ -50,17 +50,27 @@ fn many_pairs_of_acts_end_in_a_working_state() {
     walk_each(13);
 }
 
+/// The third site closes its port and its connections with its last remote, and opens them again for the token.
+#[test]
+fn a_campus_sends_at_once_after_the_third_site_has_paired_again() {
+    walk(&[(Third, PROMOTE), (Third, PAIR_AGAIN), (Third, ACTS[0])]);
+}
+
 fn walk_each(stride: usize) {
     let acts = || PLACES.into_iter().flat_map(|place| ACTS.map(|act| (place, act)));
     let pairs = || acts().flat_map(|first| acts().map(move |second| [first, second]));
     let all =
         (0..=STAGES.len()).flat_map(|stage| pairs().map(move |pair| [&STAGES[..stage], &pair].concat()));
     for steps in all.skip(gemel_test_support::seed_offset() as usize % stride).step_by(stride) {
-        println!("{steps:?}");
-        let mut walk = Walk::start();
-        steps.into_iter().for_each(|(place, act)| walk.act(place, act));
-        walk.finish();
+        walk(&steps);
     }
+}
+
+fn walk(steps: &[(Place, &str)]) {
+    println!("{steps:?}");
+    let mut walk = Walk::start();
+    steps.iter().for_each(|(place, act)| walk.act(*place, act));
+    walk.finish();
 }
 
 struct Walk {

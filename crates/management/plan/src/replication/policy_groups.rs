@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use crate::policies::groups_of;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::Policy;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_model::protection::{replication_wishes, strictest};
-use gemel_plan::policies::groups_of;
 use gemel_replication::PolicyGroup;
 
 /// Of several policies that replicate a volume, the first chooses the remote, and the strictest the schedule. The volume joins
 /// the largest of their groups.
-pub(super) fn of(state: &ControlState) -> Vec<PolicyGroup> {
+pub fn of(state: &ControlState) -> Vec<PolicyGroup> {
     let mut wishes = Vec::new();
     for (name, policy) in state.policies() {
         let Some(wanted) = &policy.rules.replication else { continue };

@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::clones::NewClone;
+use super::NewClone;
 use super::members;
-use crate::control::Refusal;
+use crate::Refusal;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::{ControlState, Rejection};
 use gemel_message::message;
 use gemel_rpc::management::CloneGroupRequest;
 
 /// The clones that a request asks for. With `proxmox_guest`, `names` replaces only the names.
+///
+/// # Errors
+/// If a volume is unknown, or the names are invalid.
 pub fn planned_clones(state: &ControlState, request: &CloneGroupRequest) -> Result<Vec<NewClone>, Refusal> {
     let CloneGroupRequest { snapshot, names, prefix, suffix, proxmox_guest: guest, .. } = request;
     if !snapshot.is_empty() && request.at_ms.is_some() {

@@ -2,8 +2,6 @@
 //!
 //! Guarantees: a command is durable when `apply` returns; a refused command changes nothing.
 
-pub mod gate;
-
 use std::sync::{Arc, Weak};
 
 use serde::Serialize;
@@ -46,7 +44,7 @@ pub struct Core {
     applied: tokio::sync::watch::Sender<()>,
     /// How far the runner is with each job.
     pub(super) progress: gemel_jobs::Progress,
-    /// The space that running calls are about to take. Their gates own these.
+    /// The space that running calls are about to take. Their commits own these.
     pub(super) claims: gemel_base::sync::Mutex<Vec<Weak<Change>>>,
 }
 
@@ -111,7 +109,7 @@ impl Core {
         self.quorum().is_some_and(|quorum| is_in_service(&quorum.status(), member))
     }
 
-    pub(super) fn are_all_reachable(&self) -> bool {
+    pub fn are_all_reachable(&self) -> bool {
         self.state().nodes().all(|(node, _)| self.is_reachable(node))
     }
 
@@ -123,10 +121,21 @@ impl Core {
     /// Applies `commands` and makes them durable. A single node applies all or none; a pair applies them in order and stops at
     /// the first refusal.
     pub(super) async fn apply(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, Refusal> {
-        if !commands.is_empty() {
-            self.approve_first(&commands).await?;
-        }
         self.machine.apply(commands).await.inspect(|_| self.applied.send_replace(()))
+    }
+
+    /// The space that this node's running calls are about to take.
+    pub(super) fn claims(&self) -> Vec<Change> {
+        let mut claims = self.claims.lock();
+        claims.retain(|claim| claim.strong_count() > 0);
+        claims.iter().filter_map(|claim| Some(Change::clone(&*claim.upgrade()?))).collect()
+    }
+
+    pub(super) fn log(&self, event: &gemel_plan::Event) {
+        match event.is_warning {
+            true => self.events.log_warning(event.kind, event.message.clone(), &event.evidence),
+            false => self.events.log_info(event.kind, event.message.clone(), &event.evidence),
+        }
     }
 
     /// Completes when the state may have changed after this call.
@@ -193,17 +202,7 @@ impl Core {
 
     /// Checks whether `command` would be accepted, without applying it.
     pub(super) fn check(&self, command: Command) -> Result<(), Refusal> {
-        self.check_all(vec![command])
-    }
-
-    /// Like [`Self::check`], for a sequence of commands.
-    pub(super) fn check_all(&self, commands: Vec<Command>) -> Result<(), Refusal> {
-        self.state_after(commands).map(drop)
-    }
-
-    /// The state that `commands` would lead to.
-    pub(super) fn state_after(&self, commands: Vec<Command>) -> Result<ControlState, Refusal> {
-        Ok(applied(&self.state(), commands)?.0)
+        applied(&self.state(), vec![command]).map(drop)
     }
 
     /// This node's copy of the state, as it is now.
@@ -263,16 +262,11 @@ impl Core {
         self.changing.lock().await
     }
 
-    pub(super) fn node_or_own(&self, name: &str) -> Result<NodeName, Refusal> {
-        let node = if name.is_empty() { self.node.clone() } else { name.parse()? };
-        if self.is_member(&node) { Ok(node) } else { Err(Rejection::NoSuchNode(node).into()) }
-    }
-
     /// Ends a host's formatting of the volume, because it has finished or something else is about to write.
     pub async fn end_formatting(&self, volume: &VolumeName) -> Result<(), Refusal> {
-        if self.state().is_formatting(volume) && !gemel_rpc::intent::is_dry_run() {
+        if self.state().is_formatting(volume) {
             let command = HostCommand::SetFormatting { volume: volume.clone(), owner: None };
-            gate::aside(self.change(Command::Hosts(command))).await?;
+            self.change(Command::Hosts(command)).await?;
         }
         Ok(())
     }
@@ -285,21 +279,6 @@ impl Core {
     /// Refuses to change the contents of a replica, or of a volume that is leaving.
     pub(super) fn check_writable(&self, volume: &VolumeName) -> Result<(), Refusal> {
         self.look(|state| state.volume(volume).map_or(Ok(()), |record| check_writable(state, record)))
-    }
-
-    /// The given snapshot or, in place of a replica's current contents, the recovery point that it shows.
-    pub(super) fn or_shown(&self, volume: &VolumeName, snapshot: &str) -> Result<String, Refusal> {
-        self.look(|state| {
-            let own = state.volume(volume).and_then(|record| state.replication(record.id));
-            match own
-                .filter(|replication| snapshot.is_empty() && replication.is_read_only())
-                .map(|replication| replication.shown())
-            {
-                None => Ok(snapshot.to_owned()),
-                Some(Some(point)) => Ok(point.name.clone()),
-                Some(None) => Err(Refusal::Impossible(message!("volume-replica-incomplete", volume))),
-            }
-        })
     }
 
     /// The message that the data plane is not responding.

@@ -23,7 +23,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<BandwidthLimit>, Message> {
 }
 
 /// The text that [`parse`] reads back as these limits.
-pub(super) fn show(limits: &[BandwidthLimit]) -> String {
+pub fn show(limits: &[BandwidthLimit]) -> String {
     let one = |limit: &BandwidthLimit| {
         let rate = match limit.bytes_per_second {
             0 => "none".to_owned(),

@@ -2,40 +2,45 @@
 
 use std::collections::BTreeMap;
 
-use super::Volumes;
-use crate::control::Refusal;
-use crate::control::core::mirrored;
+use super::mirrored;
+use crate::{Plan, Planner, Refusal};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_message::message;
-use gemel_model::facts::Facts;
-use gemel_rpc::management::{IoLoad, VolumeMove};
+use gemel_rpc::management::{IoLoad, RebalanceVolumesRequest, VolumeMove};
 
-impl Volumes {
-    /// Refuses unless both nodes are in service and every mirrored volume is in sync.
-    pub fn check_balanceable(&self, state: &ControlState) -> Result<[NodeName; 2], Refusal> {
-        let in_service =
-            state.nodes().filter(|(name, node)| !node.is_in_maintenance && self.core.is_reachable(name));
-        let nodes = <[NodeName; 2]>::try_from(Vec::from_iter(in_service.map(|(name, _)| name.clone())));
-        let nodes = nodes.map_err(|_| Refusal::Impossible(message!("rebalance-needs-both-nodes")))?;
-        match mirrored(state).find(|record| record.in_sync.len() < 2) {
-            Some(record) => Err(Refusal::Impossible(message!("rebalance-not-in-sync", volume = record.name))),
-            None => Ok(nodes),
-        }
+/// The moves to carry out, each as a call of its own.
+pub struct Moves(pub Vec<VolumeMove>);
+
+/// Refuses unless both nodes are in service and every mirrored volume is in sync.
+///
+/// # Errors
+/// With the obstacle.
+pub fn check_balanceable(state: &ControlState, is_linked: bool) -> Result<[NodeName; 2], Refusal> {
+    let in_service = state.nodes().filter(|(_, node)| !node.is_in_maintenance && is_linked);
+    let nodes = <[NodeName; 2]>::try_from(Vec::from_iter(in_service.map(|(name, _)| name.clone())));
+    let nodes = nodes.map_err(|_| Refusal::Impossible(message!("rebalance-needs-both-nodes")))?;
+    match mirrored(state).find(|record| record.in_sync.len() < 2) {
+        Some(record) => Err(Refusal::Impossible(message!("rebalance-not-in-sync", volume = record.name))),
+        None => Ok(nodes),
     }
+}
 
-    /// The moves for this load of the volumes. No volume moves to a node with which one of its hosts has no session, or
-    /// that could not serve all of it.
-    pub fn plan_rebalance(&self, loads: &[IoLoad], facts: &Facts) -> Result<Vec<VolumeMove>, Refusal> {
-        let state = self.core.state();
-        let nodes = self.check_balanceable(&state)?;
+/// No volume moves to a node with which one of its hosts has no session, or that could not serve all of it.
+impl Planner for RebalanceVolumesRequest {
+    const IS_ORDERED: bool = false;
+    type Outcome = Moves;
+
+    fn plan(&self, plan: &mut Plan) -> Result<Moves, Refusal> {
+        let state = plan.state();
+        let nodes = check_balanceable(&state, plan.facts.is_linked)?;
+        let (loads, facts, tied) = (plan.loads()?, plan.reports()?, plan.tied_volumes()?);
         let cost = |load: &IoLoad| {
             load.read_iops
                 + load.write_iops
                 + (load.read_bytes_per_second + load.write_bytes_per_second) / BYTES_PER_COMMAND
         };
         let loads: BTreeMap<&str, u64> = loads.iter().map(|load| (load.name.as_str(), cost(load))).collect();
-        let tied = self.hosts.tied_volumes(&state);
         let records: Vec<_> = state.live_volumes().collect();
         let volumes = records.iter().map(|record| Placed {
             node: usize::from(record.primary == nodes[1]),
@@ -45,11 +50,12 @@ impl Volumes {
                 && record.import.is_none()
                 && !tied.contains(&record.id),
         });
-        let moves = plan(&Vec::from_iter(volumes)).into_iter().map(|index| {
+        let moves = self::plan(&Vec::from_iter(volumes)).into_iter().map(|index| {
             let to = &nodes[usize::from(records[index].primary == nodes[0])];
             VolumeMove { volume: records[index].name.to_string(), to: to.to_string(), error: String::new() }
         });
-        Ok(moves.collect())
+        plan.act(None);
+        Ok(Moves(moves.collect()))
     }
 }
 

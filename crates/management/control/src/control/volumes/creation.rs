@@ -1,0 +1,114 @@
+//! Waits until the volumes that a plan has cloned, adopted or remirrored are served.
+
+use super::Volumes;
+use crate::control::{Refusal, now_ms};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::volume::Redundancy;
+use gemel_cluster::state::{Command, Rejection};
+use gemel_message::{Message, message};
+use gemel_plan::Planner;
+use gemel_plan::volumes::adoption::Adopted;
+use gemel_plan::volumes::clones::Cloned;
+use gemel_plan::volumes::mirroring::Remirrored;
+use gemel_plan::volumes::resize;
+use gemel_rpc::management::CloneVolumeRequest;
+
+impl Volumes {
+    /// Clones a snapshot of a volume that this node serves.
+    pub async fn clone_volume(&self, request: CloneVolumeRequest) -> Result<(), Refusal> {
+        self.serve_clone(&self.commits.carry_out(|plan| request.plan(plan)).await?).await
+    }
+
+    pub async fn serve_clone(&self, &Cloned { id, is_created, size_bytes }: &Cloned) -> Result<(), Refusal> {
+        if is_created {
+            self.serve(id).await?;
+        }
+        let record = self.core.state().shared_volume(id).cloned().ok_or(Rejection::NoSuchVolumeId(id))?;
+        if size_bytes > record.size_bytes {
+            self.data_plane.catch_up_with(0, Some(id)).await?;
+            let grown =
+                self.commits.carry_out(|plan| resize(plan, record.name.as_str(), size_bytes, false)).await;
+            // Not `Elsewhere`: a repeated request would find that the clone exists.
+            grown.map_err(|reason| {
+                Refusal::Impossible(message!("clone-not-grown", volume = record.name, reason))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Serves new volumes. If a single node cannot open one, it deletes them all.
+    pub(crate) async fn serve_together(&self, ids: &[VolumeId]) -> Result<(), Refusal> {
+        let state = self.core.state();
+        let records = Vec::from_iter(ids.iter().filter_map(|id| state.volume_by_id(*id)));
+        self.data_plane.catch_up().await?;
+        if self.core.quorum().is_some() {
+            for record in records {
+                if !self.core.wait_for_record(record.id, |now| now.epoch > 0).await {
+                    return Err(Refusal::Unknown(message!("group-clones-not-online", volume = record.name)));
+                }
+            }
+            return Ok(());
+        }
+        let _change_lock = self.core.change_lock().await;
+        self.open_local_volumes().await;
+        let Some(reason) = ids.iter().find_map(|id| self.open_failures.lock().get(id).cloned()) else {
+            return Ok(());
+        };
+        let deleted_unix_ms = now_ms();
+        let deletions = records.iter().map(|record| Command::DeleteVolume {
+            name: record.name.clone(),
+            force: true,
+            deleted_unix_ms,
+        });
+        self.core.apply_together(deletions.collect()).await?;
+        self.purge().await.and(Err(Refusal::Impossible(Message::plain(reason))))
+    }
+
+    pub async fn serve_adopted(&self, Adopted(ids): &Adopted) -> Result<(), Refusal> {
+        let change_lock = self.core.change_lock().await;
+        self.inventory.reconcile().await?;
+        self.data_plane.catch_up().await?;
+        self.open_local_volumes().await;
+        drop(change_lock);
+        let state = self.core.state();
+        for record in ids.iter().filter_map(|id| state.volume_by_id(*id)) {
+            if let Some(reason) = self.open_failures.lock().get(&record.id) {
+                return Err(Refusal::Impossible(Message::plain(reason)));
+            }
+            // A mirrored volume is served once the other node has reported its pool. If that node is down, the status says so.
+            if record.redundancy == Redundancy::Mirrored && self.core.are_all_reachable() {
+                self.core
+                    .wait_for_record(record.id, |now| now.recovery.is_none() && now.proposer_life != 0)
+                    .await;
+            }
+            self.warn_of_former_replica(&record.name).await;
+        }
+        Ok(())
+    }
+
+    pub async fn serve_remirrored(&self, Remirrored(epochs): Remirrored) -> Result<(), Refusal> {
+        let change_lock = self.core.change_lock().await;
+        self.open_local_volumes().await;
+        self.data_plane.store_labels(epochs.iter().map(|(id, _)| *id).collect()).await?;
+        drop(change_lock);
+        for (id, epoch) in epochs {
+            if !self.core.wait_for_record(id, |now| now.epoch > epoch + 1).await {
+                let volume =
+                    self.core.state().volume_by_id(id).ok_or(Rejection::NoSuchVolumeId(id))?.name.clone();
+                return Err(Refusal::Impossible(message!("mirror-changed-not-served", volume)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Warns if an adopted volume may have been receiving a transfer. The pool does not record whether it was promoted.
+    async fn warn_of_former_replica(&self, volume: &VolumeName) {
+        let Ok((id, _)) = self.core.find(volume) else { return };
+        let newest = self.snapshots.list(id, volume).await.ok().and_then(|mut snapshots| snapshots.pop());
+        if let Some(point) = newest.filter(|newest| gemel_replication::is_recovery_point(&newest.record)) {
+            let message = message!("replica-adopted", volume, snapshot = point.record.name);
+            self.core.events.log_warning("replica-adopted", message, &[("volume", volume.to_string())]);
+        }
+    }
+}

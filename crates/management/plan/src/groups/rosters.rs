@@ -1,0 +1,80 @@
+//! Checks that the restore of a group has all volumes that belonged to it then.
+
+use std::collections::BTreeMap;
+
+use super::Source;
+use crate::{Plan, Refusal};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::policy::is_scratch;
+use gemel_message::{Message, message};
+use gemel_rpc::management::GetGroupSourcesRequest;
+
+/// Refuses a restore that lacks a volume which had the labels of one of `selected_by` at that time. Warns of other volumes that
+/// took part in these group snapshots.
+pub(super) fn check_absent(
+    plan: &mut Plan,
+    wanted: &GetGroupSourcesRequest,
+    sources: &[Source],
+    selected_by: &[String],
+) -> Result<(), Refusal> {
+    let (state, mut absent, mut taken_ms) = (plan.state(), BTreeMap::new(), None);
+    let lacks = |id: &VolumeId| {
+        !wanted.volume_ids.contains(&id.0)
+            && !state.volume_by_id(*id).is_some_and(|now| is_scratch(&now.labels))
+    };
+    let own_sources = wanted.volume_ids.iter().zip(sources);
+    for (id, own) in own_sources.filter(|(_, source)| !source.name.starts_with("received-")) {
+        let earlier = || {
+            state.rosters_of(VolumeId(*id)).filter(|roster| roster.since_unix_ms <= own.point.taken_unix_ms)
+        };
+        let scheduled =
+            earlier().find(|roster| !roster.series.is_empty() && own.name.starts_with(&roster.series));
+        let roster = scheduled.or_else(|| {
+            earlier().find(|roster| roster.series.is_empty() && !is_automatic(&state, &own.name))
+        });
+        absent.extend(roster.into_iter().flat_map(|roster| &roster.members));
+        taken_ms = taken_ms.max(Some(own.point.taken_unix_ms));
+    }
+    absent.retain(|id, _| lacks(id));
+    let mut departed = BTreeMap::new();
+    if let Some(unix_ms) = wanted.at_ms.or(taken_ms) {
+        let members = |labels: &String| state.former_members(&Vec::from_iter(labels.lines()), unix_ms);
+        departed.extend(selected_by.iter().flat_map(members).map(|former| (&former.volume, &former.name)));
+    }
+    departed.retain(|id, _| lacks(id));
+    if !departed.is_empty() {
+        let volumes = shown_names(plan, &departed);
+        return Err(Refusal::Impossible(message!("group-restore-incomplete", volumes)));
+    }
+    if !absent.is_empty() {
+        let warning = message!("group-restore-lacks", volumes = shown_names(plan, &absent));
+        plan.warn([warning]);
+    }
+    Ok(())
+}
+
+/// The names that volumes had, with their present ones. Those outside the caller's scope are hidden.
+fn shown_names(plan: &Plan, volumes: &BTreeMap<&VolumeId, &VolumeName>) -> Message {
+    let (state, scope) = (plan.state(), &plan.caller.scope);
+    let named = volumes.iter().map(|(id, then)| match state.volume_by_id(**id) {
+        now if scope
+            .as_ref()
+            .is_some_and(|scope| !now.is_some_and(|record| state.is_in_scope(scope, record))) =>
+        {
+            "?".to_owned()
+        }
+        Some(now) if now.name != **then => format!("{then} ({})", now.name),
+        _ => then.to_string(),
+    });
+    gemel_node::volume_names::list(&Vec::from_iter(named))
+}
+
+/// Whether the cluster has named this snapshot or recovery point. The rosters of manual snapshots say nothing about it.
+fn is_automatic(state: &ControlState, name: &str) -> bool {
+    let policies = state.policies().keys().map(|policy| policy.as_str());
+    let mut stems = policies.chain(["moment", "auto", "before-rollback"]);
+    name.trim_end_matches("-alone").ends_with('Z')
+        && stems.any(|stem| name.strip_prefix(stem).is_some_and(|rest| rest.starts_with('-')))
+}
