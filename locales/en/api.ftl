@@ -111,5 +111,4 @@ remote-objective-invalid = the objective must be longer than a minute
 accept-left-writes = the remote has never received the last writes in { $snapshots }. Keep these snapshots until you have checked them
 prune-never-sent = the remote has never received its data. If you do not need it, run `gemel volume delete { $volume }`
 recovery-time-invalid = give one time in the past: it is now { $now }
-recovery-may-not-fit = going back to that time rewrites up to { $needed }, but only { $free } is free, so hosts may be unable to write. Add space, or delete the later recovery points with `gemel snapshot delete` after the promotion
 recovery-points-unknown = the recovery points of { $volume } cannot be listed, because it is not being served: see `gemel status`

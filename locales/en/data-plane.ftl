@@ -18,7 +18,6 @@ pool-spare-unusable = spare disk { $path } cannot be used: { $error }
 pool-no-random-bytes = cannot get random bytes from the system: { $error }
 start-cannot-start-io-threads = cannot start the I/O threads: { $error }; lower io_threads in the configuration
 start-cannot-open-volumes = cannot open the volumes: { $error }
-start-cannot-delete-volume = cannot delete a volume: { $error }
 memory-limits-too-high = pool.map_memory, pool.cache_memory and iscsi.memory add up to { $wanted }, but the service has only { $available }: it will be killed if it uses more. Reduce their sum to { $advised } or less
 format-only-copies-unknown = cannot determine whether node { $node } has the only copy of any data: { $error }
 

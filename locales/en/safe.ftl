@@ -96,3 +96,4 @@ safe-machine-split = all data. Each replica is consistent by itself.
 safe-unprotected = all data, as long as no host overwrites it.
 safe-not-mirrored = all data, while its node and pool work.
 safe-memory-too-small = all acknowledged writes.
+safe-host-refused = No data is affected. The host has no path to its volumes through this node.

@@ -24,7 +24,6 @@ cluster-stop-node-lost = nothing was shut down: contact with node { $node } was 
 
 ## Alert delivery
 
-alert-test-no-recipients = no alert recipients are configured: add one with `gemel alert add mail` or `gemel alert add webhook`
 alert-delivery-failed = cannot deliver alerts to { $name }: { $error }; delivery will be retried
 alert-delivery-restored = alerts are being delivered to { $name } again
 
@@ -42,16 +41,6 @@ recreation-no-other-node = there is no other node
 
 ## Power
 
-power-on-battery = node { $node } is on battery
-power-on-battery-detail = node { $node } is on battery ({ $battery })
-power-on-battery-action = find out why its room has no power; when the battery is low, the node hands over its volumes and shuts down, and it restarts automatically when power returns
-power-battery-low = the UPS battery of node { $node } is low
-power-battery-low-detail = the UPS battery of node { $node } is low ({ $battery })
-no-action-battery-low = no action needed: the node hands over its volumes and shuts down, and it restarts automatically when power returns
-power-battery-charge = { $percent } %
-power-battery-runtime = { $time } left
-power-state-unknown = the power state of node { $node } is unknown: { $reason }
-power-state-unknown-action = run `upsc { $ups }` on node { $node } for details, and check its NUT service and the cable to the UPS
 power-ups-reports-no-state = the UPS does not report its state
 power-ups-not-responding = UPS { $ups } is not responding: { $reason }
 power-ups-lost-on-battery = the UPS of node { $node } stopped responding while on battery, so its battery is treated as low: { $reason }

@@ -111,5 +111,4 @@ remote-objective-invalid = l’objectif doit dépasser une minute
 accept-left-writes = le site distant n’a jamais reçu les dernières écritures dans { $snapshots }. Gardez ces instantanés jusqu’à les avoir vérifiés
 prune-never-sent = le site distant n’a jamais reçu ses données. Si vous n’en avez pas besoin, lancez `gemel volume delete { $volume }`
 recovery-time-invalid = indiquez un seul instant passé : il est { $now }
-recovery-may-not-fit = revenir à cet instant réécrit jusqu’à { $needed }, mais il ne reste que { $free } de libre, si bien que les hôtes risquent de ne pas pouvoir écrire. Ajoutez de l’espace, ou supprimez les points de restauration ultérieurs avec `gemel snapshot delete` après la promotion
 recovery-points-unknown = les points de restauration de { $volume } ne peuvent pas être listés, car il n’est pas servi : voir `gemel status`

@@ -18,7 +18,6 @@ pool-spare-unusable = le disque de secours { $path } est inutilisable : { $error
 pool-no-random-bytes = impossible d’obtenir des octets aléatoires du système : { $error }
 start-cannot-start-io-threads = impossible de démarrer les threads d’E/S : { $error } ; réduire io_threads dans la configuration
 start-cannot-open-volumes = impossible d’ouvrir les volumes : { $error }
-start-cannot-delete-volume = impossible de supprimer un volume : { $error }
 memory-limits-too-high = pool.map_memory, pool.cache_memory et iscsi.memory totalisent { $wanted }, mais le service ne dispose que de { $available } : le système l’arrêtera s’il en utilise davantage. Ramener leur somme à { $advised } au plus
 format-only-copies-unknown = impossible de déterminer si le nœud { $node } détient la seule copie de certaines données : { $error }
 

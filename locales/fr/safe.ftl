@@ -96,3 +96,4 @@ safe-machine-split = toutes les données. Chaque réplique est cohérente en ell
 safe-unprotected = toutes les données, tant qu’aucun hôte ne les écrase.
 safe-not-mirrored = toutes les données, tant que leur nœud et son pool fonctionnent.
 safe-memory-too-small = toutes les écritures acquittées.
+safe-host-refused = Aucune donnée n’est touchée. L’hôte n’a aucun chemin vers ses volumes par ce nœud.

@@ -24,7 +24,6 @@ cluster-stop-node-lost = rien n’a été arrêté : le contact avec le nœud { 
 
 ## Envoi des alertes
 
-alert-test-no-recipients = aucun destinataire d’alertes n’est configuré : en ajouter un avec `gemel alert add mail` ou `gemel alert add webhook`
 alert-delivery-failed = impossible d’envoyer les alertes à { $name } : { $error } ; l’envoi sera retenté
 alert-delivery-restored = les alertes sont de nouveau envoyées à { $name }
 
@@ -42,16 +41,6 @@ recreation-no-other-node = il n’y a pas d’autre nœud
 
 ## Alimentation
 
-power-on-battery = le nœud { $node } est sur batterie
-power-on-battery-detail = le nœud { $node } est sur batterie ({ $battery })
-power-on-battery-action = chercher pourquoi sa salle n’est plus alimentée ; quand la batterie est faible, le nœud transfère ses volumes et s’arrête, puis redémarre automatiquement au retour du courant
-power-battery-low = la batterie de l’onduleur du nœud { $node } est faible
-power-battery-low-detail = la batterie de l’onduleur du nœud { $node } est faible ({ $battery })
-no-action-battery-low = aucune action n’est nécessaire : le nœud transfère ses volumes et s’arrête, puis redémarre automatiquement au retour du courant
-power-battery-charge = { $percent } %
-power-battery-runtime = autonomie : { $time }
-power-state-unknown = l’état de l’alimentation du nœud { $node } est inconnu : { $reason }
-power-state-unknown-action = exécuter `upsc { $ups }` sur le nœud { $node } pour en savoir plus, et vérifier son service NUT et le câble de l’onduleur
 power-ups-reports-no-state = l’onduleur n’indique pas son état
 power-ups-not-responding = l’onduleur { $ups } ne répond pas : { $reason }
 power-ups-lost-on-battery = l’onduleur du nœud { $node } a cessé de répondre alors qu’il était sur batterie, celle-ci est donc considérée comme faible : { $reason }

@@ -10,7 +10,7 @@ use gemel_base::runtime::Instant;
 use gemel_cluster::state::ControlState;
 
 /// The jobs at the last look.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Board(BTreeMap<JobId, (Job, History)>);
 
 #[derive(Clone, Copy)]

@@ -33,6 +33,14 @@ pub async fn run(
     result.unwrap_or(Ok(0))
 }
 
+/// Makes the dry run of a call whose command has printed a plan of its own. The call's plan goes to the error stream.
+pub(crate) async fn check<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<(), CliError> {
+    let DryRun { plans, result } = intent::current().unwrap_or_default().dry_run(call).await;
+    let notable = plans.iter().filter(|plan| plan.verdict != Verdict::GoesAhead.name());
+    notable.for_each(|plan| plan_text(plan).lines().for_each(terminal::notice));
+    Ok(result.transpose().map(drop)?)
+}
+
 /// Whether a command changes things only through the node's management service, which makes the dry run.
 pub(crate) fn has_dry_run(noun: &Noun) -> bool {
     use ClusterVerb::{Backup, Init, Join, Rejoin, Restore};

@@ -58,7 +58,8 @@ pub async fn run(client: &mut Client, output: Output, verb: JobVerb) -> Result<(
         }
         JobVerb::Show(job) => {
             let name = job.name(client).await?;
-            return output.one(client.get_job(GetJobRequest { name }).await?.get_ref(), details);
+            return output
+                .one(client.get_job(GetJobRequest { name, id: String::new() }).await?.get_ref(), details);
         }
         JobVerb::Wait(job) => return wait(&job.name(client).await?, client, output).await,
         JobVerb::Pause(job) => (job, "pause", None),
@@ -96,7 +97,7 @@ impl Named {
 pub(crate) async fn wait(name: &str, client: &mut Client, output: Output) -> Result<(), CliError> {
     let (mut bar, mut seen_at) = (Bar::default(), None::<Instant>);
     let job = loop {
-        match client.get_job(GetJobRequest { name: name.to_owned() }).await {
+        match client.get_job(bar.request(name)).await {
             Ok(job) => match bar.draw(job.into_inner())? {
                 job if ["done", "cancelled", "failed"].contains(&job.state.as_str()) => break job,
                 _ => seen_at = Some(Instant::now()),
@@ -126,12 +127,17 @@ impl Bar {
         let began = Instant::now();
         loop {
             tokio::time::sleep(INTERVAL).await;
-            match client.get_job(GetJobRequest { name: name.clone() }).await.map_err(CliError::from) {
+            match client.get_job(self.request(&name)).await.map_err(CliError::from) {
                 Ok(job) => return Ok(self.draw(job.into_inner())?.state),
                 Err(CliError::Unreachable(_)) if began.elapsed() < MAX_ABSENCE => {}
                 Err(_) => return Ok(String::new()),
             }
         }
+    }
+
+    fn request(&self, name: &str) -> GetJobRequest {
+        let shown = self.shown.as_ref().filter(|shown| shown.name == name);
+        GetJobRequest { name: name.to_owned(), id: shown.map(|shown| shown.id.clone()).unwrap_or_default() }
     }
 
     /// Returns the job that this bar follows, of which `job` may be a successor.

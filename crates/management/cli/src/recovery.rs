@@ -87,21 +87,7 @@ pub(super) async fn promote(
         labels_age_seconds,
     };
     let planned = client.get_recovery_plan(wanted).await?.into_inner();
-    if dry_run {
-        return output.one(&planned, show);
-    }
-    if planned.missing_disks > 0 && !partial {
-        output.one(&planned, show)?;
-        return Err(CliError::refused(
-            "disks are missing, so nothing was promoted. Rename any volume that is in the way, or promote the rest with --partial",
-        ));
-    }
-    prompt::confirm_by_name(&format!("{label}{volume}"), confirm, || {
-        format!(
-            "{}The ready disks become writable. Make sure that no host uses their source.",
-            show(&planned)
-        )
-    })?;
+    let confirmed = format!("{label}{volume}");
     let request = PromoteByLabelRequest {
         label,
         remote,
@@ -111,6 +97,22 @@ pub(super) async fn promote(
         at_ms,
         volume,
     };
+    if dry_run {
+        output.one(&planned, show)?;
+        return crate::impact::check(client.promote_by_label(request)).await;
+    }
+    if planned.missing_disks > 0 && !partial {
+        output.one(&planned, show)?;
+        return Err(CliError::refused(
+            "disks are missing, so nothing was promoted. Rename any volume that is in the way, or promote the rest with --partial",
+        ));
+    }
+    prompt::confirm_by_name(&confirmed, confirm, || {
+        format!(
+            "{}The ready disks become writable. Make sure that no host uses their source.",
+            show(&planned)
+        )
+    })?;
     let mut plan = client.promote_by_label(request).await?.into_inner();
     let disks = plan.machines.iter_mut().flat_map(|machine| &mut machine.disks);
     let (mut slow, mut watch) =

@@ -1,7 +1,7 @@
 //! The console's TLS certificate. A custom certificate is reloaded when its files change, and raises a warning before it
 //! expires. Without one, the node generates its own (`own_certificate`) and renews it well before expiry.
 //!
-//! Files that cannot be used are a [fault](gemel_node::faults). The console then keeps its certificate, or starts with a substitute.
+//! Files that cannot be used are a [last error](gemel_node::last_errors). The console then keeps its certificate, or starts with a substitute.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -19,7 +19,7 @@ use super::generated_certificate::{GeneratedCertificate, host, is_plain, last_da
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::event_log::EventReporter;
-use gemel_node::faults::FaultKind;
+use gemel_node::last_errors::Attempt;
 use gemel_peer::authority::self_signed;
 
 /// How often the files are checked.
@@ -99,13 +99,9 @@ impl Certificate {
         loop {
             let this = self.clone();
             let Ok(reloaded) = tokio::task::spawn_blocking(move || this.reload()).await else { return };
-            events.faults().set(
-                FaultKind::Unavailable,
-                SETTING,
-                reloaded.err().map(|error| error.to_message()),
-            );
+            events.last_errors().set(Attempt::Use, SETTING, reloaded.err().map(|error| error.to_message()));
             let warning = self.warning(SystemTime::now());
-            events.faults().set(FaultKind::Expiring, SETTING, warning.clone());
+            events.last_errors().set(Attempt::CheckExpiry, SETTING, warning.clone());
             match warning {
                 None => warned_at = None,
                 Some(warning) if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) => {

@@ -522,6 +522,8 @@ mod tests {
     #[test]
     fn every_line_is_a_comment_or_a_sample_of_an_announced_metric() {
         let volume = VolumeReport {
+            source: None,
+            is_local: false,
             id: VolumeId(1),
             name: "data".to_owned(),
             sessions: 2,

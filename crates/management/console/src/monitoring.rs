@@ -38,7 +38,7 @@ pub async fn metrics(
         Ok(report) => {
             let kind = "text/plain; version=0.0.4; charset=utf-8";
             let monitor = &console.control.monitor;
-            let mut status = monitor.status_by(&report);
+            let mut status = monitor.status_by(report.clone().into());
             status.attention.extend(monitor.notices());
             let own = monitor.own_measurements(&status).await;
             let checks = grade(&status, [own, monitor.cluster_measurements(&status)].concat(), None);

@@ -27,7 +27,7 @@ use gemel_cluster::name::AlertName;
 use gemel_cluster::state::alert::{AlertTarget, Channel};
 use gemel_message::{ToMessage, message};
 use gemel_node::event_log::{Event, EventLog, EventReporter};
-use gemel_node::faults::FaultKind;
+use gemel_node::last_errors::Attempt;
 use gemel_node::remembered::Remembered;
 use gemel_plan::recipients::severity;
 use gemel_rpc::management::{AlertTest, Attention, Status};
@@ -268,7 +268,7 @@ impl Alerts {
         recipients.retain(|name, recipient| {
             let target = targets.get(name);
             if target != Some(&recipient.target) {
-                self.events.faults().set(FaultKind::Unavailable, &fault_subject(name), None);
+                self.events.last_errors().set(Attempt::Use, &fault_subject(name), None);
                 self.set_address_fault(name, None);
                 self.deliveries.lock().remove(name);
                 match target {
@@ -426,12 +426,12 @@ impl Alerts {
         self.failing.update(|failing| {
             if reason.is_some() { failing.insert(name.clone()) } else { failing.remove(name) }
         });
-        self.events.faults().set(FaultKind::Unavailable, &fault_subject(name), reason);
+        self.events.last_errors().set(Attempt::Use, &fault_subject(name), reason);
     }
 
     /// Apart from the recipient's fault, because nothing is queued and the other node would do no better.
     fn set_address_fault(&self, name: &AlertName, reason: Option<gemel_message::Message>) {
-        self.events.faults().set(FaultKind::Unavailable, &format!("alert {name} --to"), reason);
+        self.events.last_errors().set(Attempt::Use, &format!("alert {name} --to"), reason);
     }
 
     fn sender(&self) -> Sender {

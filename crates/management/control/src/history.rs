@@ -276,6 +276,8 @@ mod tests {
             .iter()
             .for_each(|us| statistics.record(OperationKind::Write, 4096, Duration::from_micros(*us), false));
         let volume = VolumeReport {
+            source: None,
+            is_local: false,
             id: VolumeId(1),
             name: "v".to_owned(),
             sessions: 0,

@@ -20,6 +20,7 @@ use super::control::Control;
 use gemel_base::units::VolumeId;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
+use gemel_node::engine::Following;
 use gemel_node::engine::PoolReport;
 use gemel_node::event_log::EventReporter;
 use gemel_node::peer_clients::{PeerClients, forwarded};
@@ -44,7 +45,7 @@ pub async fn wait_until_needed(
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(report) = control.data_plane.report().await else { continue };
-        let damaged = control.data_plane.outlook().damaged_maps.clone();
+        let damaged = report.outlook.damaged_maps.clone();
         repair(control, others, &damaged).await;
         if report.pool.map_damage != Some(MapDamage::StopsMerges) {
             stopped_since = None;
@@ -101,7 +102,11 @@ async fn repair(control: &Control, others: &PeerClients, volumes: &[VolumeId]) {
             continue;
         };
         if !pool.map_damaged || has_intact_map(name).await == Some(true) {
-            control.data_plane.repair_map(*volume).await;
+            // A failure is left to the next time.
+            let _ = control
+                .data_plane
+                .follow(Following { repairable: vec![*volume], ..Following::default() })
+                .await;
         }
     }
 }

@@ -15,7 +15,7 @@ use gemel_data_plane::data::pool_check;
 use gemel_data_plane::memory;
 use gemel_node::config::Config;
 use gemel_node::config::shared::differences;
-use gemel_node::faults::Faults;
+use gemel_node::last_errors::LastErrors;
 use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_node::state_directory::{self, Inspection};
 use gemel_node::{syslog, upsd};
@@ -57,11 +57,11 @@ async fn check_start(config: &Config, warnings: &mut Vec<String>) -> Result<(), 
 
 /// Warnings about what the service would start without.
 async fn check_features(config: &Config) -> Vec<String> {
-    let faults = Faults::default();
-    features::check_local(config, &faults);
-    features::check_directory(config, &faults).await;
+    let errors = LastErrors::default();
+    features::check_local(config, &errors);
+    features::check_directory(config, &errors).await;
     let mut warnings =
-        Vec::from_iter(faults.all().into_iter().map(|((_, setting), reason)| format!("{setting}: {reason}")));
+        Vec::from_iter(errors.all().into_iter().map(|((_, setting), reason)| format!("{setting}: {reason}")));
     for receiver in &config.events.syslog {
         warnings.extend(syslog::check(receiver).await.err().map(|reason| format!("events.syslog: {reason}")));
     }

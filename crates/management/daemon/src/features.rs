@@ -9,24 +9,24 @@ use gemel_console::certificate::authority_warning;
 use gemel_data_plane::pool_keys::{KeyFileError, PoolKeys};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
-use gemel_node::faults::{FaultKind, Faults};
+use gemel_node::last_errors::{Attempt, LastErrors};
 use gemel_node::ldap;
 use gemel_peer::authority::Authority;
 use gemel_peer::tls::{Keys, check_own_certificate};
 use gemel_service::listen::check_congestion_control;
 
 /// Keeps the faults of the service that was started from the file at `path` current. Never returns.
-pub(crate) async fn watch(path: PathBuf, config: Config, faults: Faults) {
+pub(crate) async fn watch(path: PathBuf, config: Config, errors: LastErrors) {
     if config.floating.is_some() && lacks_network_capability() {
-        faults.set(FaultKind::Unavailable, "floating.addresses", Some(message!("floating-not-permitted")));
+        errors.set(Attempt::Use, "floating.addresses", Some(message!("floating-not-permitted")));
     }
     let local = async {
         loop {
-            let (path, config, faults) = (path.clone(), config.clone(), faults.clone());
+            let (path, config, errors) = (path.clone(), config.clone(), errors.clone());
             // A file system that hangs must not hold up the control thread.
             let _ = tokio::task::spawn_blocking(move || {
-                check_local(&config, &faults);
-                check_next_start(&path, &faults);
+                check_local(&config, &errors);
+                check_next_start(&path, &errors);
             })
             .await;
             tokio::time::sleep(INTERVAL).await;
@@ -34,7 +34,7 @@ pub(crate) async fn watch(path: PathBuf, config: Config, faults: Faults) {
     };
     let remote = async {
         loop {
-            let works = check_directory(&config, &faults).await;
+            let works = check_directory(&config, &errors).await;
             tokio::time::sleep(if works { DIRECTORY_INTERVAL } else { INTERVAL }).await;
         }
     };
@@ -42,8 +42,8 @@ pub(crate) async fn watch(path: PathBuf, config: Config, faults: Faults) {
 }
 
 /// Checks the features that depend on this machine alone.
-pub(crate) fn check_local(config: &Config, faults: &Faults) {
-    let unavailable = |setting, reason| faults.set(FaultKind::Unavailable, setting, reason);
+pub(crate) fn check_local(config: &Config, errors: &LastErrors) {
+    let unavailable = |setting, reason| errors.set(Attempt::Use, setting, reason);
     unavailable("snapshots.before", program_fault(&config.snapshots.before));
     unavailable("snapshots.after", program_fault(&config.snapshots.after));
     if let Some(ups) = &config.ups {
@@ -74,20 +74,20 @@ pub(crate) fn check_local(config: &Config, faults: &Faults) {
         );
     }
     if let Some(file) = config.ldap.as_ref().and_then(|ldap| ldap.authority.as_ref()) {
-        faults.set(FaultKind::Expiring, "ldap.authority", authority_warning(file));
+        errors.set(Attempt::CheckExpiry, "ldap.authority", authority_warning(file));
     }
 }
 
 /// Checks the LDAP directory. Returns false if it has a fault.
-pub(crate) async fn check_directory(config: &Config, faults: &Faults) -> bool {
+pub(crate) async fn check_directory(config: &Config, errors: &LastErrors) -> bool {
     let Some(directory) = &config.ldap else { return true };
     let fault = ldap::check(directory).await.err();
-    faults.set(FaultKind::Unavailable, "ldap", fault.clone());
+    errors.set(Attempt::Use, "ldap", fault.clone());
     fault.is_none()
 }
 
 /// Checks the files without which the service does not start, as they are now.
-fn check_next_start(path: &Path, faults: &Faults) {
+fn check_next_start(path: &Path, errors: &LastErrors) {
     let load = || -> Result<(), Box<dyn std::error::Error>> {
         let config = Config::load(path)?;
         if let Some(pair) = &config.pair {
@@ -102,8 +102,8 @@ fn check_next_start(path: &Path, faults: &Faults) {
         matches!(error.as_ref().and_then(|error| error.downcast_ref()), Some(KeyFileError::Missing(_)));
     // Further lines quote the file, which not every reader of the status may see.
     let reason = error.map(|error| Message::plain(error.to_string().lines().next().unwrap_or_default()));
-    faults.set(FaultKind::KeyFileAbsent, "pool.key_file", reason.clone().filter(|_| is_absent));
-    faults.set(FaultKind::StartBlocked, "", reason.filter(|_| !is_absent));
+    errors.set(Attempt::FindKeyFile, "pool.key_file", reason.clone().filter(|_| is_absent));
+    errors.set(Attempt::LoadFiles, "", reason.filter(|_| !is_absent));
 }
 
 /// Why a command cannot be started.

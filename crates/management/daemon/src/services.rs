@@ -35,7 +35,7 @@ use gemel_control::power::Power;
 use gemel_message::message;
 use gemel_node::config::Config;
 use gemel_node::event_log::{EventLog, EventReporter};
-use gemel_node::faults::Faults;
+use gemel_node::last_errors::LastErrors;
 use gemel_node::peer_clients::PeerClients;
 use gemel_peer::joining::service::{JoinEvent, JoinRpcService, JoinService, JoinServiceSetup, RecordKey};
 use gemel_peer::messages::joining_server::JoiningServer;
@@ -152,7 +152,7 @@ impl Services {
             spawn_local(pool_watch::run(control.clone(), config.state_dir.clone(), events.clone())),
             spawn_local(disk_health::run(control.clone(), events.clone(), config.pool.retire_failing_disks)),
             spawn_local(service.clone().send_alerts()),
-            serve_locally(config, management, events.faults().clone(), stop),
+            serve_locally(config, management, events.last_errors().clone(), stop),
             spawn_local(service.clone().watch_differences()),
             spawn_local(gemel_api::replication::run(service.clone(), config.replication.listen.clone())),
             spawn_local(service.clone().follow_policies()),
@@ -188,10 +188,10 @@ fn serve_console(
     let mut tasks = Vec::new();
     for &address in &config.console.listen {
         let attempt = move || listen(address, "console", "console.listen");
-        let (first, faults, tls, console) =
-            (attempt(), events.faults().clone(), tls.clone(), console.clone());
+        let (first, errors, tls, console) =
+            (attempt(), events.last_errors().clone(), tls.clone(), console.clone());
         tasks.push(tokio::spawn(async move {
-            let socket = faults.retry(&format!("console.listen {address}"), first, attempt).await;
+            let socket = errors.retry(&format!("console.listen {address}"), first, attempt).await;
             match TcpListener::from_std(socket).and_then(|socket| ConsoleListener::start(socket, tls)) {
                 Ok(listener) => console::server::serve(listener, console::router(console)).await,
                 Err(error) => tracing::error!(%address, %error, "the console has stopped"),
@@ -206,13 +206,13 @@ fn serve_console(
 fn serve_locally(
     config: &Config,
     management: ManagementServer<Calls>,
-    faults: Faults,
+    errors: LastErrors,
     mut stop: watch::Receiver<bool>,
 ) -> JoinHandle<()> {
     let path = config.management.socket.clone();
     let first = listen_locally(&path);
     spawn_local(async move {
-        let (file, socket) = faults.retry("management.socket", first, move || listen_locally(&path)).await;
+        let (file, socket) = errors.retry("management.socket", first, move || listen_locally(&path)).await;
         let stopped = async move {
             // An error means that the sender was dropped, which also means stop.
             let _ = stop.wait_for(|stop| *stop).await;

@@ -2,7 +2,7 @@
 //!
 //! Startup order: configuration, state directory, control state, disks, pool, volumes, iSCSI, management and console,
 //! ready. If a step fails, the process exits with a message that says what to do, and leaves everything unchanged. What
-//! storage does not depend on never fails the start: it becomes a [fault](gemel_node::faults), and is retried.
+//! storage does not depend on never fails the start: it becomes a [last error](gemel_node::last_errors), and is retried.
 //!
 //! Shutdown: initiators are asked to log out, commands in progress get a bounded time to complete, and the pool is
 //! closed cleanly. Killing the process instead loses no acknowledged write.
@@ -35,7 +35,7 @@ use gemel_node::config::{self, Config};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::EngineHandle;
 use gemel_node::event_log::{self, EventReporter};
-use gemel_node::faults::FaultKind;
+use gemel_node::last_errors::Attempt;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
 use gemel_node::volume_names::only_on;
@@ -245,7 +245,6 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         renewal,
         is_resuming,
         state: control.core.look(Clone::clone),
-        purge: if is_single { control.core.volumes_to_purge() } else { Vec::new() },
         portal_group_tag: control.core.portal_group_tag(),
         access,
         events: events.clone(),
@@ -280,7 +279,8 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         return Err(error.into());
     }
 
-    let features = crate::features::watch(arguments.config.clone(), config.clone(), events.faults().clone());
+    let features =
+        crate::features::watch(arguments.config.clone(), config.clone(), events.last_errors().clone());
     gemel_node::pairing::finish_undoing(&config)?;
     let services = Services::start(&config, &control, log, &events, &late)?;
     let tasks = [
@@ -312,7 +312,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     tasks.iter().for_each(tokio::task::JoinHandle::abort);
     control.data_plane.begin_stop();
-    let stopped = engine.ask(gemel_node::engine::Request::Stop).await;
+    let stopped = engine.ask(|reply| gemel_node::engine::Request::Stop(None, reply)).await;
     events.log_info("node-stopped", message!("node-service-stopping", node = config.node), &[]);
     let is_for_power = control.operation.is_stop_for_power();
     let renewal = renewal.filter(|_| control.operation.stop_wanted().now_or_never().is_none());
@@ -435,7 +435,7 @@ fn announce(config: &Config, events: &EventReporter) {
     tracing::info!(at_most_mib = memory::most_bytes(config) >> 20, "memory needed with 16 TiB written");
     if let Some(warning) = memory::conflict(config, memory::available_bytes()) {
         // Only a warning: a node that has been running with this configuration must still start.
-        events.faults().set(FaultKind::LowMemory, "", Some(warning.clone()));
+        events.last_errors().set(Attempt::FitMemory, "", Some(warning.clone()));
         events.log_warning("memory-too-small", warning, &[]);
     }
     let portals = config.iscsi.portals.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");

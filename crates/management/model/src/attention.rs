@@ -114,6 +114,8 @@ kinds! {
     CopiesDiffer = ("copies-differ", "scrub", Other),
     /// A limit has turned a host away.
     HostLimit = ("host-limit", "paths", Other),
+    /// A host that has a volume keeps failing to authenticate.
+    HostRefused = ("host-refused", "paths", Other),
     /// A host has not moved to its present credentials.
     HostKey = ("host-key", "other", Other),
     /// An NVMe host has a volume in two subsystems.

@@ -1,15 +1,15 @@
-//! The facts of a site as one value: the control state, what each node reports, and the hosts' sessions.
+//! The facts of a site as one value: the control state, what each node reports, the hosts' sessions, and what this node alone has seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::observations::Observations;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, RemoteName};
 use gemel_cluster::state::ControlState;
 use gemel_node::engine::{DiskState, EngineReport};
-use gemel_node::internal_requests::PoolOutlook;
 
 use crate::conditions::replaced_by;
 use crate::impact::Change;
@@ -18,6 +18,10 @@ use crate::impact::Change;
 #[derive(Clone)]
 pub struct Facts {
     pub state: Arc<ControlState>,
+    /// The node that has collected them.
+    pub node: NodeName,
+    /// Only conditions need these.
+    pub own: Arc<Observations>,
     /// The nodes that are up.
     pub nodes: BTreeMap<NodeName, NodeFacts>,
     /// The witness's name, if there is one and it is up.
@@ -116,10 +120,12 @@ pub enum Target {
 
 impl Facts {
     /// The facts of a site whose nodes are up, have no sessions, and have not reported.
-    pub fn new(state: Arc<ControlState>, now_ms: u64) -> Self {
+    pub fn new(state: Arc<ControlState>, node: NodeName, now_ms: u64) -> Self {
         Self {
             nodes: state.nodes().map(|(name, _)| (name.clone(), NodeFacts::default())).collect(),
             state,
+            node,
+            own: Arc::default(),
             witness: None,
             is_linked: true,
             sessions: Arc::new([]),
@@ -141,8 +147,8 @@ impl Facts {
 
 impl PoolFacts {
     /// The facts in the data plane's report.
-    pub fn of(report: &EngineReport, outlook: &PoolOutlook) -> Self {
-        let pool = &report.pool;
+    pub fn of(report: &EngineReport) -> Self {
+        let EngineReport { pool, outlook, .. } = report;
         let live = report.volumes.iter().map(|volume| (volume.id, outlook.stored_bytes(volume)));
         let members = pool.disks.iter().filter(|disk| replaced_by(pool, disk).is_none());
         let disks = members.filter_map(|disk| {

@@ -8,6 +8,7 @@ pub mod conditions;
 pub mod facts;
 pub mod failure;
 pub mod impact;
+pub mod observations;
 pub mod protection;
 mod service;
 pub mod space;

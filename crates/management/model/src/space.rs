@@ -8,7 +8,6 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_node::engine::EngineReport;
-use gemel_node::internal_requests::PoolOutlook;
 use gemel_rpc::management::Severity;
 use gemel_store_api::outlook::room_for_window;
 use gemel_store_api::space::{Headroom, nearly_full_bytes};
@@ -49,22 +48,14 @@ impl Facts {
             .map(|record| bytes(record).max(record.limits.reserved_bytes))
             .fold(pool.incoming_bytes, u64::saturating_add);
         let deleted_bytes: u64 = deleted.iter().map(|record| bytes(record)).sum();
-        let excess = |bytes: u64, limit: u64| bytes.saturating_add(deleted_bytes).saturating_sub(limit);
-        let limit_bytes =
-            pool.capacity_bytes.saturating_sub(shedding_floor(&self.state, pool.capacity_bytes));
-        // Reservations do not count towards the threshold, but other volumes' writes need what they leave.
-        let full_bytes = pool.capacity_bytes.saturating_sub(nearly_full_bytes(Headroom {
-            capacity_bytes: pool.capacity_bytes,
-            free_bytes: 0,
-        }));
-        let is_short = promised_bytes > full_bytes
-            || matches!(
-                passed_threshold(&self.state, used_bytes, pool.capacity_bytes),
-                Some((_, Severity::Error))
-            );
+        let floor_bytes = floor(&self.state, pool.capacity_bytes, promised_bytes - used_bytes);
+        let needed_bytes = used_bytes
+            .saturating_add(deleted_bytes)
+            .saturating_add(floor_bytes)
+            .saturating_sub(pool.capacity_bytes);
+        let is_short = used_bytes.saturating_add(floor_bytes) > pool.capacity_bytes;
         let has_points = |record: &&&VolumeRecord| is_short && self.has_points(record);
-        let purged =
-            to_purge(deleted, bytes, excess(used_bytes, limit_bytes).max(excess(promised_bytes, full_bytes)));
+        let purged = to_purge(deleted, bytes, needed_bytes);
         Forecast {
             lacking_bytes: promised_bytes.saturating_sub(pool.capacity_bytes),
             purged: purged.iter().map(|record| record.id).collect(),
@@ -120,12 +111,11 @@ pub fn unused_reservations<'a>(
     state: &'a ControlState,
     node: &NodeName,
     report: &EngineReport,
-    outlook: &PoolOutlook,
 ) -> Vec<(&'a VolumeRecord, u64)> {
     let here = state
         .live_volumes()
         .filter(|record| record.redundancy == Redundancy::Mirrored || record.primary == *node);
-    let stored_bytes = |id| report.volume(id).map_or(0, |served| outlook.stored_bytes(served));
+    let stored_bytes = |id| report.volume(id).map_or(0, |served| report.outlook.stored_bytes(served));
     here.map(|record| (record, record.limits.reserved_bytes.saturating_sub(stored_bytes(record.id))))
         .collect()
 }
@@ -144,11 +134,13 @@ pub(crate) fn passed_threshold(
     [(error, Severity::Error), (warning, Severity::Warning)].into_iter().find(is_passed)
 }
 
-/// The free space at which deleted volumes and recovery points begin to give way.
-pub fn shedding_floor(state: &ControlState, capacity_bytes: u64) -> u64 {
+/// The free space at which deleted volumes and recovery points begin to give way. Everything that takes space is judged by it.
+pub fn floor(state: &ControlState, capacity_bytes: u64, unused_reservations: u64) -> u64 {
     let (_, percent) = state.settings().space_thresholds_percent();
-    (capacity_bytes / 100 * u64::from(100 - percent))
-        .max(nearly_full_bytes(Headroom { capacity_bytes, free_bytes: 0 }))
+    // Reservations do not count towards the threshold, but other volumes' writes need what they leave.
+    let for_writes =
+        nearly_full_bytes(Headroom { capacity_bytes, free_bytes: 0 }).saturating_add(unused_reservations);
+    (capacity_bytes / 100 * u64::from(100 - percent)).max(for_writes)
 }
 
 /// The usage of a quota from which a volume with `data_bytes` thins its window. That is always before the window would be shortened.
@@ -158,9 +150,9 @@ pub fn shedding_quota_bytes(quota_bytes: u64, data_bytes: u64) -> u64 {
     (quota_bytes / 100 * SHEDDING_QUOTA_PERCENT).min(closing_bytes - margin_bytes)
 }
 
-/// The free space at which background copies wait, so that they cost no one a deleted volume or a recovery point.
-pub fn copying_floor(state: &ControlState, capacity_bytes: u64) -> u64 {
-    shedding_floor(state, capacity_bytes) + (capacity_bytes / 100).max(MIN_COPYING_MARGIN_BYTES)
+/// The free space at which migrations, detaches and received transfers wait, so that they do not reach the [`floor`].
+pub fn copying_floor(state: &ControlState, capacity_bytes: u64, unused_reservations: u64) -> u64 {
+    floor(state, capacity_bytes, unused_reservations) + (capacity_bytes / 100).max(MIN_COPYING_MARGIN_BYTES)
 }
 
 /// The deleted volumes to purge for `needed_bytes`. `kept` is in the order of the volumes' IDs. The oldest go first, and none that

@@ -11,16 +11,19 @@ use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::schedule::SnapshotSchedule;
 use gemel_cluster::state::volume::{Redundancy, SectorSize};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState};
+use gemel_jobs::{Board, Job, JobKind, Pace};
 use gemel_node::disks::ScrubProgress;
 use gemel_node::engine::{DiskReport, DiskState, EngineReport, PoolReport};
 use gemel_node::internal_requests::PoolOutlook;
+use gemel_node::sessions::RefusedLogin;
+use gemel_rpc::management::Attention;
 use gemel_rpc::management::{Health, PoolState, Severity};
 
-use crate::conditions::troubles::Trouble;
-use crate::conditions::{NodeView, Observations, ScrubAge, of_site};
+use crate::conditions::{ScrubAge, of_site};
 use crate::facts::{DiskFacts, Facts, PoolFacts, Session, Target};
 use crate::failure::Failure;
 use crate::impact::{Change, Effect, Purpose, Verdict};
+use crate::observations::Observations;
 use crate::protection::{machines_of, strictest};
 
 const GIB: u64 = 1 << 30;
@@ -37,7 +40,7 @@ fn founded(nodes: &[&str]) -> ControlState {
 
 /// Two pools of 100 GiB, and volume 1, which is mirrored and served by node a.
 fn pair() -> Facts {
-    let mut facts = Facts::new(Arc::new(founded(&["a", "b"])), 1);
+    let mut facts = Facts::new(Arc::new(founded(&["a", "b"])), node("a"), 1);
     facts.witness = Some(node("w"));
     for (name, own) in &mut facts.nodes {
         let disk = |slot: u8| DiskFacts {
@@ -398,20 +401,9 @@ fn a_scrub_in_the_future_is_overdue() {
 
 #[test]
 fn an_offline_pool_is_a_loss_of_service_only_without_another_node() {
-    let observed = Observations::default();
     let health = |state: &ControlState, pool| {
-        let view = NodeView {
-            state,
-            node: &node("a"),
-            now_ms: 1,
-            report: &Default::default(),
-            outlook: &Default::default(),
-            quorum: None,
-            state_dir: "".as_ref(),
-            observed: &observed,
-            explain: &|_, _, _| Vec::new(),
-        };
-        view.health(pool, &view.alerts())
+        let view = seen(state, "a", Observations::default());
+        view.health(pool, &alerts(&view))
     };
     let [single, pair] = [&["a"][..], &["a", "b"]].map(founded);
     assert_eq!(health(&single, PoolState::Offline), Health::Down);
@@ -431,18 +423,8 @@ fn a_pool_that_reservations_fill_is_an_alert_if_a_volume_needs_more() {
             Command::ResizeVolume { name: volume(), size_bytes: size_gibibytes * GIB, may_shrink: true },
         );
         let pool = PoolReport { capacity_bytes: 100 * GIB, ..PoolReport::default() };
-        let view = NodeView {
-            state: &facts.state,
-            node: &node("a"),
-            now_ms: 1,
-            report: &EngineReport { pool, ..EngineReport::default() },
-            outlook: &Default::default(),
-            quorum: None,
-            state_dir: "".as_ref(),
-            observed: &Observations::default(),
-            explain: &|_, _, _| Vec::new(),
-        };
-        view.alerts().iter().find(|alert| alert.kind == "pool-filling").map(|alert| alert.severity())
+        let view = seen(&facts.state, "a", reporting(pool, PoolOutlook::default()));
+        alerts(&view).iter().find(|alert| alert.kind == "pool-filling").map(|alert| alert.severity())
     };
     assert_eq!(
         [85, 95, 99].map(|reserved| severity(reserved, 200)),
@@ -473,19 +455,15 @@ fn the_advice_for_a_quota_names_a_deleted_clone() {
 
 #[test]
 fn an_unfinished_import_is_an_alert_of_the_node_that_alone_knows_of_it() {
-    let trouble = Trouble::ImportUnfinished("data".parse().unwrap(), "closed".into());
-    let view = NodeView {
-        state: &founded(&["a", "b"]),
-        node: &node("b"),
-        now_ms: 1,
-        report: &Default::default(),
-        outlook: &Default::default(),
-        quorum: None,
-        state_dir: "".as_ref(),
-        observed: &Observations { troubles: vec![trouble], ..Observations::default() },
-        explain: &|_, _, _| Vec::new(),
-    };
-    assert_eq!(view.alerts().iter().find(|alert| alert.about == "data").unwrap().node, "b");
+    let (mut facts, import) = (pair(), Import { id: 1, is_new_volume: true, phase: ImportPhase::Writing });
+    let volume = facts.state.volumes().next().unwrap().id;
+    apply(&mut facts, Command::SetImport { volume, expected: None, import: Some(import) });
+    let view = seen(
+        &facts.state,
+        "b",
+        Observations { abandoned_imports: [(volume, None)].into(), ..Observations::default() },
+    );
+    assert_eq!(alerts(&view).iter().find(|alert| alert.about == "data").unwrap().node, "b");
 }
 
 #[test]
@@ -497,19 +475,13 @@ fn a_failed_disk_that_is_leaving_is_not_to_be_replaced() {
         ..DiskReport::default()
     };
     let pool = PoolReport { disks: vec![failed(0), failed(1)], ..PoolReport::default() };
-    let view = NodeView {
-        state: &founded(&["a"]),
-        node: &node("a"),
-        now_ms: 1,
-        report: &EngineReport { pool, ..EngineReport::default() },
-        outlook: &PoolOutlook { leaving: vec![1], ..PoolOutlook::default() },
-        quorum: None,
-        state_dir: "".as_ref(),
-        observed: &Observations::default(),
-        explain: &|_, _, _| Vec::new(),
-    };
+    let view = seen(
+        &founded(&["a"]),
+        "a",
+        reporting(pool, PoolOutlook { leaving: vec![1], ..PoolOutlook::default() }),
+    );
     let advises = |id: &str| {
-        view.alerts().iter().find(|alert| alert.about == id).unwrap().action.contains("disk replace")
+        alerts(&view).iter().find(|alert| alert.about == id).unwrap().action.contains("disk replace")
     };
     assert_eq!(["0", "1"].map(advises), [true, false]);
 }
@@ -517,26 +489,27 @@ fn a_failed_disk_that_is_leaving_is_not_to_be_replaced() {
 #[test]
 fn an_alert_that_waits_for_a_paused_job_advises_to_resume_it() {
     let leaving = DiskReport { slot: Some(1), state: DiskState::Ok, ..DiskReport::default() };
-    let paused = ["shrink:a", "scrub:a"].map(|job| Trouble::JobPaused(job.to_owned()));
-    let failing = Trouble::DiskFailing(leaving.id.clone(), "why".into());
     let scrub = ScrubProgress { is_running: true, ..ScrubProgress::default() };
     let pool = PoolReport { disks: vec![leaving], scrub, ..PoolReport::default() };
-    let view = NodeView {
-        state: &founded(&["a"]),
-        node: &node("a"),
-        now_ms: 1,
-        report: &EngineReport { pool, ..EngineReport::default() },
-        outlook: &PoolOutlook { leaving: vec![1], ..PoolOutlook::default() },
-        quorum: None,
-        state_dir: "".as_ref(),
-        observed: &Observations {
-            scrub: ScrubAge { seconds: 2, limit_seconds: Some(1) },
-            troubles: paused.into_iter().chain([failing]).collect(),
-            ..Observations::default()
-        },
-        explain: &|_, _, _| Vec::new(),
+    let (mut state, mut board) = (founded(&["a"]), Board::default());
+    let jobs = [JobKind::Shrink, JobKind::Scrub].map(|kind| Job::new(kind.on(1, 0), "a", "copying"));
+    for job in &jobs {
+        state
+            .apply(
+                state.applied_index() + 1,
+                Command::SetPace(job.id, Pace { is_paused: true, ..Pace::default() }),
+            )
+            .unwrap();
+    }
+    board.observe(&state, jobs.into(), Default::default());
+    let own = Observations {
+        board,
+        scrub: ScrubAge { seconds: 2, limit_seconds: Some(1) },
+        disk_health: [(String::new(), gemel_node::disk_health::Health::Failing("why".into()))].into(),
+        ..reporting(pool, PoolOutlook { leaving: vec![1], ..PoolOutlook::default() })
     };
-    let action = |kind: &str| view.alerts().into_iter().find(|alert| alert.kind == kind).unwrap().action;
+    let view = seen(&state, "a", own);
+    let action = |kind: &str| alerts(&view).into_iter().find(|alert| alert.kind == kind).unwrap().action;
     assert!(action("disk-failing").contains("gemel job resume shrink:a"));
     assert!(action("scrub-overdue").contains("gemel job resume scrub:a"));
 }
@@ -663,16 +636,56 @@ fn a_replica_that_falls_behind_is_reported_while_its_primary_is_down() {
         role: ReplicationRole::Source(Default::default()),
     };
     apply(&mut facts, Command::Replicate(ReplicationCommand::Swap([(id, (None, Some(own)))].into())));
-    let view = NodeView {
-        state: &facts.state,
-        node: &node("b"),
-        now_ms: 3_600_000,
-        report: &EngineReport::default(),
-        outlook: &Default::default(),
-        quorum: None,
-        state_dir: "".as_ref(),
-        observed: &Observations::default(),
-        explain: &|_, _, _| Vec::new(),
-    };
-    assert!(view.alerts().iter().any(|alert| alert.kind == "replication-behind"));
+    let mut view = seen(&facts.state, "b", Observations::default());
+    view.now_ms = 3_600_000;
+    assert!(alerts(&view).iter().any(|alert| alert.kind == "replication-behind"));
+}
+
+fn seen(state: &ControlState, by: &str, own: Observations) -> Facts {
+    let mut facts = Facts::new(state.clone().into(), node(by), 1);
+    facts.own = own.into();
+    facts
+}
+
+fn reporting(pool: PoolReport, outlook: PoolOutlook) -> Observations {
+    let report = EngineReport { pool, outlook: outlook.into(), ..EngineReport::default() };
+    Observations { report: report.into(), ..Observations::default() }
+}
+
+fn alerts(facts: &Facts) -> Vec<Attention> {
+    facts.alerts(&|_, _, _| Vec::new())
+}
+
+#[test]
+fn a_refused_login_is_an_alert_for_a_host_that_has_a_volume_and_keeps_trying() {
+    let mut facts = pair();
+    let (mapped, stranger) = ("iqn.2020-01.org.example:db", "iqn.2020-01.org.example:other");
+    apply(
+        &mut facts,
+        Command::AllowInitiator { volume: "data".parse().unwrap(), initiator: mapped.parse().unwrap() },
+    );
+    for (initiator, count, seconds, is_alert) in
+        [(mapped, 3, 0, true), (mapped, 2, 0, false), (mapped, 3, 300, false), (stranger, 3, 0, false)]
+    {
+        let (reason, age) =
+            (Some(["wrong secret".into(), "set it".into()]), std::time::Duration::from_secs(seconds));
+        let refused_logins = vec![RefusedLogin { initiator: initiator.to_owned(), reason, count, age }];
+        let view = seen(&facts.state, "a", Observations { refused_logins, ..Observations::default() });
+        assert_eq!(
+            alerts(&view).iter().any(|alert| alert.kind == "host-refused"),
+            is_alert,
+            "{initiator} {count} {seconds}"
+        );
+    }
+}
+
+#[test]
+fn a_volume_is_not_offline_if_the_other_node_serves_it_in_a_later_epoch() {
+    let facts = pair();
+    let record = facts.state.volumes().next().unwrap();
+    for (epoch, is_offline) in [(record.epoch, true), (record.epoch + 1, false)] {
+        let own = Observations { served_by_other: [(record.id, epoch)].into(), ..Observations::default() };
+        let view = seen(&facts.state, record.primary.as_str(), own);
+        assert_eq!(alerts(&view).iter().any(|alert| alert.kind == "not-served"), is_offline);
+    }
 }

@@ -212,7 +212,7 @@ impl Planner for messages::ShrinkPoolRequest {
         if disks.iter().any(|disk| disk.is_fast) {
             plan.note(message!("shrink-plan-fast-tier"));
         }
-        let free_bytes = after.saturating_sub(pool.used_bytes + copying_floor(&state, after));
+        let free_bytes = after.saturating_sub(pool.used_bytes + copying_floor(&state, after, 0));
         let uncopied_bytes = uncopied_bytes(&state, &node);
         if uncopied_bytes > free_bytes {
             plan.note(message!(

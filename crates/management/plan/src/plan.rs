@@ -308,7 +308,9 @@ impl Plan {
     }
 
     pub(crate) fn is_offline(&self, record: &VolumeRecord, report: &EngineReport) -> bool {
-        state_of(record, &self.node.name, report, &|| self.is_up(&record.primary)) == VolumeState::Offline
+        state_of(record, &self.node.name, report, &self.facts.own.served_by_other, &|| {
+            self.is_up(&record.primary)
+        }) == VolumeState::Offline
     }
 
     pub(crate) fn is_reachable(&self, node: &NodeName) -> bool {

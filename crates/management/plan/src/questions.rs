@@ -19,22 +19,19 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::{NodeName, UserName, VolumeName};
 use gemel_cluster::state::migration::MigrationSettings;
 use gemel_cluster::state::node::KeyFingerprint;
-use gemel_cluster::state::recovery::StoredVolume;
 use gemel_cluster::state::user::{PasswordHash, Role};
-use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_jobs::{Action, Job};
 use gemel_message::Message;
 use gemel_migration::{StepError, Survey};
+use gemel_model::conditions::found::FoundVolume;
 use gemel_model::facts::Facts;
 use gemel_node::config::Config;
 use gemel_node::engine::{EngineReport, ExpandRequest, ExpansionPlan, VolumeSnapshot};
-use gemel_node::internal_requests::PoolOutlook;
 use gemel_peer::remote::token::PairingToken;
 use gemel_replication::recovery::Selection;
 use gemel_replication::{Failure, Finding, Inquiry};
 use gemel_rpc::management as messages;
 use gemel_source::{Condition, Description};
-use gemel_store_api::source::SourceLink;
 use gemel_volume::snapshot::SnapshotRecord;
 
 pub type Answer = Result<Arc<dyn Any + Send + Sync>, Refusal>;
@@ -169,7 +166,6 @@ questions! {
         /// The same, or an empty one if the data plane hangs.
         fn report_in_time() -> Arc<EngineReport>;
         fn report_with_deleted() -> Arc<EngineReport>;
-        fn outlook() -> Arc<PoolOutlook>;
         /// Waits until the state knows of all volumes in the pool, so that a new one gets another ID.
         fn await_inventory() -> ();
         /// The paths of the disks that predict their own failure.
@@ -195,15 +191,11 @@ questions! {
         /// What a rollback would write, less what it would free by discarding the present contents if `frees_space`.
         fn rollback_bytes(volume: VolumeId, to: Version, frees_space: bool) -> u64;
         /// The volumes in the pool that have no record.
-        fn found_volumes() -> Vec<(VolumeId, StoredVolume)>;
-        fn data_end(volume: VolumeId) -> u64;
-        fn stored_settings(volume: VolumeId) -> VolumeSettings;
+        fn found_volumes() -> Vec<FoundVolume>;
     }
     steps {
-        /// Ensures that the space by which a volume grows reads as zeros. An earlier shrink may have left data there.
-        fn prepare_growth(volume: VolumeId, size_bytes: u64) -> ();
-        /// Gives a volume a version of this epoch.
-        fn mark(volume: VolumeId, epoch: u32) -> ();
+        /// Clears a volume up to this size, and gives it a durable version in this epoch.
+        fn clear_beyond_end(volume: VolumeId, size_bytes: u64, epoch: u32) -> ();
         fn take_clone_snapshot(volume: VolumeId, clone: VolumeName) -> VolumeSnapshot;
         /// Keeps a window open although this recovery point becomes the origin of a clone.
         fn outlast_clone(volume: VolumeId, origin: Version) -> ();
@@ -232,8 +224,6 @@ questions! {
         fn loads() -> Vec<messages::IoLoad>;
         /// A volume's set-aside snapshots, and a node that could not be asked for its own.
         fn set_aside(volume: VolumeName) -> (Vec<messages::Snapshot>, Option<NodeName>);
-        /// Whether this node has opened a local volume. `None` if it has yet to try.
-        fn is_open(volume: VolumeId) -> Option<bool>;
         /// Has deleted volumes give way now if the pool is short of space.
         fn reclaim_space() -> ();
         /// Has the snapshots dropped now that no clone of a volume needs any more.
@@ -266,7 +256,6 @@ questions! {
         fn other_source(settings: MigrationSettings) -> Result<Vec<Message>, Message>;
         /// The blocks in which a source equals what a volume has copied.
         fn compare_source(volume: VolumeId, settings: MigrationSettings) -> Result<u64, StepError>;
-        fn source_link(volume: VolumeId) -> Option<SourceLink>;
         fn survey(volume: VolumeId) -> (Arc<Survey>, Condition);
         /// The key by which remotes know this cluster, if it has one.
         fn remote_key() -> Option<KeyFingerprint>;

@@ -14,7 +14,6 @@ use gemel_model::facts::Facts;
 use gemel_model::impact::Change;
 use gemel_node::engine::{DiskChange, DiskReport, DiskState};
 use gemel_node::engine::{EngineReport, VolumeSnapshot};
-use gemel_node::internal_requests::PoolOutlook;
 use gemel_rpc::management::*;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
@@ -31,7 +30,6 @@ struct Site {
     snapshots: Vec<VolumeSnapshot>,
     /// Of `db`.
     sessions: u64,
-    is_open: Option<bool>,
     other_pool: Option<gemel_rpc::management::Pool>,
 }
 
@@ -43,7 +41,6 @@ impl Site {
             report: Arc::default(),
             snapshots: Vec::new(),
             sessions: 0,
-            is_open: None,
             other_pool: None,
         };
         let cluster = Command::CreateCluster {
@@ -69,7 +66,7 @@ impl Site {
     }
 
     fn empty_plan(&self) -> Plan {
-        let mut facts = Facts::new(Arc::new(self.state.clone()), 1000);
+        let mut facts = Facts::new(Arc::new(self.state.clone()), "a".parse().unwrap(), 1000);
         facts.is_linked = true;
         let node = LocalNode { name: "a".parse().unwrap(), is_in_pair: true, has_floating_addresses: false };
         Plan::new(facts, node, Caller { accepts_loss: self.accepts_loss, ..Caller::NODE })
@@ -110,7 +107,6 @@ impl Site {
         use crate::questions::{PoolQuestion as Pool, SiteQuestion as Site};
         match question {
             Question::Pool(Pool::report() | Pool::report_in_time()) => Arc::new(self.report.clone()),
-            Question::Pool(Pool::outlook()) => Arc::new(Arc::<PoolOutlook>::default()),
             Question::Pool(Pool::await_inventory() | Pool::check_fits(_)) => Arc::new(()),
             Question::Pool(Pool::failing_disks()) => Arc::new(BTreeSet::from(["/dev/sd1".to_owned()])),
             Question::Pool(Pool::snapshots(_)) => Arc::new(Arc::<[_]>::from(self.snapshots.clone())),
@@ -118,8 +114,9 @@ impl Site {
             Question::Pool(Pool::is_short_of_space() | Pool::is_being_cloned(_)) => Arc::new(false),
             Question::Site(Site::other_pool()) => Arc::new(self.other_pool.clone()),
             Question::Pool(Pool::check_not_source(_)) => Arc::new(()),
-            Question::Pool(Pool::stored_snapshots(_)) => {
-                Arc::new(Vec::from_iter(self.snapshots.iter().map(|snapshot| snapshot.record.clone())))
+            Question::Pool(Pool::stored_snapshots(id)) => {
+                let own = self.snapshots.iter().filter(|snapshot| snapshot.volume == id);
+                Arc::new(Vec::from_iter(own.map(|snapshot| snapshot.record.clone())))
             }
             Question::Pool(Pool::expansion(..)) => Arc::new(gemel_node::engine::ExpansionPlan {
                 capacity_bytes: (1000, 2000),
@@ -135,7 +132,6 @@ impl Site {
                 Arc::new(Vec::from_iter(known))
             }
             Question::Site(Site::reports()) => Arc::new(Arc::new(self.empty_plan().facts)),
-            Question::Site(Site::is_open(_)) => Arc::new(self.is_open),
             Question::Site(Site::time_zone()) => Arc::new(None::<String>),
             Question::Site(Site::reclaim_space() | Site::drop_unused_snapshots(_)) => Arc::new(()),
             Question::Site(Site::sessions(volumes)) => {
@@ -461,13 +457,14 @@ fn snapshots() {
 
 #[test]
 fn a_volume_is_not_lost_while_it_waits_for_its_pool_or_its_start() {
-    for (is_open, is_pool_offline, is_kept) in
-        [(None, false, true), (Some(false), false, false), (Some(false), true, true)]
+    for (has_failed, is_pool_offline, is_kept) in
+        [(false, false, true), (true, false, false), (true, true, true)]
     {
-        let mut site = Site { is_open, ..Site::new() };
+        let mut site = Site::new();
+        Arc::make_mut(&mut site.report).failures.extend(has_failed.then(|| (VolumeId(1), "no data".into())));
         Arc::make_mut(&mut site.report).pool.offline = is_pool_offline;
         assert_eq!(site.call(&delete("db")), "changed");
-        assert_eq!(site.state.deleted_volumes().count() == 1, is_kept, "{is_open:?} {is_pool_offline}");
+        assert_eq!(site.state.deleted_volumes().count() == 1, is_kept, "{has_failed} {is_pool_offline}");
     }
 }
 

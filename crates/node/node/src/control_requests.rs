@@ -1,10 +1,14 @@
 //! Requests from the data plane to the control thread: decisions that must be durable before the data plane continues.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use tokio::sync::{mpsc, oneshot};
 
-use crate::engine::VolumeSpec;
 use gemel_base::units::VolumeId;
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::recovery::Inventory;
+use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::{Message, message};
 
 /// Queue capacity. This many volumes can change their reservations at the same time.
@@ -14,16 +18,20 @@ const QUEUE: usize = 256;
 pub type Decision<T> = oneshot::Sender<Result<T, Message>>;
 
 /// An epoch that has been committed.
+#[derive(Clone)]
 pub struct NewEpoch {
     pub number: u32,
     /// The volume's saved reservations at that commit. A state from before it may lack the last change (I18).
     pub reservations: Option<Vec<u8>>,
 }
 
+/// The settings that a pool has stored for each volume, and whether it has compressed blocks.
+pub type StoredSettings = BTreeMap<VolumeId, (VolumeSettings, bool)>;
+
 /// A request to the control thread.
 pub enum ControlRequest {
-    /// A single node has opened its pool, which holds this inventory. Returns the volumes to serve.
-    PoolOpened(Inventory, Decision<Vec<VolumeSpec>>),
+    /// Reports what the pool holds, with each volume's stored settings. Returns the state that knows of it.
+    ReportPool(Inventory, StoredSettings, Decision<Arc<ControlState>>),
     /// Begins a new epoch for each volume, given by its ID and the epoch's first write sequence number. Returns the
     /// epochs in the same order.
     BeginEpochs(Vec<(VolumeId, u64)>, Decision<Vec<NewEpoch>>),
@@ -39,8 +47,8 @@ pub enum ControlRequest {
         /// Completed when the state is durable.
         reply: Decision<()>,
     },
-    /// The space of a deleted volume has been freed.
-    VolumePurged(VolumeId, Decision<()>),
+    /// Reports that the space of purged volumes has been freed. Returns the state that knows of it.
+    VolumesFreed(Vec<VolumeId>, Decision<Arc<ControlState>>),
 }
 
 /// The data plane's end of the queue.

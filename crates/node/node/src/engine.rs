@@ -3,7 +3,7 @@
 //! The data plane's thread owns the disks, store, volumes and sessions, and shares none of them. Requests go through
 //! one bounded queue and carry their reply channel. They are never on the I/O path.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,24 +15,28 @@ use tokio::sync::{mpsc, oneshot};
 pub use crate::disks::DiskChange;
 use crate::disks::ScrubProgress;
 pub use crate::expansion::ExpandRequest;
-use crate::internal_requests::{ChapSource, GroupRequest, PoolOutlook};
-use crate::sessions::{LoadReport, SessionsReport};
+pub use crate::internal_requests::{
+    Following, NewPoint, ReportScope, Room, RoomQuery, Runs, View, VolumeFailures,
+};
+use crate::internal_requests::{NewCut, PhaseResults, PoolOutlook, Source};
+use crate::sessions::SessionsReport;
 use gemel_base::histogram::Histogram;
 use gemel_base::units::{Version, VolumeId};
-use gemel_cluster::state::ControlState;
-use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
-use gemel_cluster::state::volume_settings::VolumeSettings;
+use gemel_cluster::state::recovery::VolumeLabel;
 pub use gemel_iscsi::policy::{ChapCredential, Credentials};
 use gemel_jobs::damage::VerifiedPart;
 use gemel_message::{Message, ToMessage, message};
+use gemel_migration::{Step, StepError, Stepped, Survey};
 use gemel_mirror_stream::DirectionStatus;
 use gemel_pair::ReplicaReport;
 use gemel_scsi::rate_limit::RateLimits;
 use gemel_store_api::BlockRun;
 pub use gemel_store_api::pool::{ExpansionPlan, FastTierReport, RebuildReport};
 use gemel_store_api::pool::{MapDamage, RebuildPriority, TierPolicy};
-use gemel_store_api::space::{Headroom, SpaceRule};
+use gemel_store_api::source::SourceLink;
+use gemel_store_api::space::SpaceRule;
 use gemel_volume::device::DeviceError;
+use gemel_volume::recovery_line::{Candidate, CutNumbers};
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::statistics::VolumeStatistics;
 use gemel_volume::{GroupParticipant, PruneRule, RecoveryPoint, RollbackStatus, SnapshotError};
@@ -100,148 +104,83 @@ impl std::fmt::Debug for ChapRule {
 /// The reply channel of a request.
 pub type Reply<T> = oneshot::Sender<Result<T, EngineError>>;
 
-/// A request to the data plane.
+/// A request to the data plane. It takes no orders about the configuration, which it reads from the control state. Each request
+/// reads, or is an action on a log or a superblock that can be repeated.
 #[allow(clippy::large_enum_variant)] // requests are rare, and never on the I/O path
 pub enum Request {
-    /// Serve a new or existing volume.
-    OpenVolume(VolumeSpec, Reply<()>),
-    /// Clear the range between a volume's current end and a larger size, before the new size is recorded.
-    PrepareGrowth(VolumeId, u64, Reply<()>),
-    /// Close the volume's sessions, stop serving it and free its space.
-    DeleteVolume(VolumeId, Reply<()>),
-    /// Move a mirrored volume from this node to the other node, for this reason. Returns whether that is currently
-    /// possible. The control state shows when the move is complete.
-    HandOver(VolumeId, Message, Reply<bool>),
-    /// Make this node the primary of a volume although it lacks acknowledged writes. The control state shows when this
-    /// is complete.
-    ForcePrimary(VolumeId, Reply<()>),
-    /// Copy the next part of what a clone inherits from its origin, starting at the given block.
-    CopyInherited(VolumeId, u64, Reply<InheritedCopy>),
-    /// Remove a clone's link to its origin.
-    UnlinkClone(VolumeId, Reply<()>),
-    /// Remove all reservations and registrations of a volume that this node serves.
-    ClearReservations(VolumeId, Reply<()>),
-    Sessions(Reply<SessionsReport>),
-    /// Report the hosts' reads and writes since the last such request.
-    TakeLoad(Reply<LoadReport>),
-    /// Report the pool's capacity, and the space that is neither used nor reserved. `None` while that is unknown.
-    FreeSpace(Reply<Option<Headroom>>),
-    /// Change the pool's disks.
-    ChangeDisks(DiskChange, Reply<()>),
-    /// Expand the pool, or only plan that, with the parity that the tier is to have.
-    ExpandPool(ExpandRequest, Option<u32>, Reply<ExpansionPlan>),
-    /// Snapshot these volumes, served by this node, at one consistent point in time. That point may be shared with
-    /// volumes that the other node serves. The records are stored as given; their names must be new within their
-    /// volumes.
-    TakeSnapshots(Vec<(VolumeId, SnapshotRecord)>, Option<GroupParticipant>, Reply<Vec<VolumeSnapshot>>),
-    /// Delete a snapshot, identified by its version, of a volume that this node serves. Its protection is checked
-    /// against the given time.
-    DropSnapshot(VolumeId, Version, u64, Reply<()>),
-    /// Take a recovery point of a volume that this node serves, at the given time if one is due, and if the volume was
-    /// written since the last one. The versions are those that clones need. It is taken unless space is exhausted.
-    TakeRecoveryPoint(VolumeId, Option<u64>, Vec<Version>, Reply<WindowSpace>),
-    /// Delete surplus recovery points, except for the given versions. Returns how many were deleted.
-    DropRecoveryPoints(VolumeId, PruneRule, Vec<Version>, Reply<usize>),
-    /// List the recovery points in the retention window of a volume that this node serves, oldest first.
-    ListRecoveryPoints(VolumeId, Reply<Vec<RecoveryPoint>>),
-    /// Roll a volume that this node serves back to a snapshot, identified by its version. The contents before the
-    /// rollback are kept as a new snapshot with the given record.
-    RollBack(VolumeId, Version, SnapshotRecord, Reply<VolumeSnapshot>),
-    /// List the snapshots of a volume that this node serves, oldest first.
-    ListSnapshots(VolumeId, Reply<Vec<VolumeSnapshot>>),
-    /// List the records of a volume's snapshots in this pool, served or not, excluding recovery points. Empty if the
-    /// pool does not have the volume.
-    SnapshotRecords(VolumeId, Reply<Vec<Bytes>>),
-    /// List a volume's set-aside snapshots, served or not: protected snapshots that a forced promotion discarded, and
-    /// that exist only on this node.
-    SetAside(VolumeId, Reply<Vec<VolumeSnapshot>>),
-    /// Delete a set-aside snapshot.
-    DropSetAside(VolumeId, Version, Reply<()>),
-    /// Find block runs in a view of a volume that this node serves.
-    LookAtRanges(RangeQuery, Reply<RangeQueryResult>),
-    /// Find the runs of a snapshot that hold data (`mapped`), and those that damage to the map hides.
-    Salvage(VolumeId, Version, Range<u64>, Reply<Vec<BlockRun>>),
-    /// Check whether shrinking a volume that this node serves has cut off data that a snapshot has at or after the
-    /// given block, which is the volume's end.
-    IsCutOff(VolumeId, Version, u64, Reply<bool>),
-    /// Read a block range from a snapshot of a volume that this node serves.
-    ReadSnapshot(VolumeId, Version, Range<u64>, Reply<Vec<Bytes>>),
-    /// Read a block range of a volume that this node serves, from a snapshot or the live volume, even if hosts read
-    /// another one.
-    ReadUnpinned(VolumeId, Option<Version>, Range<u64>, Reply<Vec<Bytes>>),
-    /// Write whole blocks, starting at the given block, to a volume that this node serves.
-    Fill(VolumeId, u64, FillData, Reply<()>),
-    /// Cleanly stop the mirrored volumes that this node serves, and start none for the given time. The control state
-    /// shows the progress. Zero cancels the stop.
-    StopVolumes(Duration, Reply<()>),
-    /// Store these labels for the volumes that the pool has.
-    SetLabels(Vec<(VolumeId, VolumeLabel)>, Reply<()>),
-    /// List the pool's contents.
-    Inventory(Reply<Inventory>),
-    /// Report the current state.
-    Report(Reply<Box<EngineReport>>),
-    /// Follow the control state up to this one at least, and wait until these volumes have their labels and sizes.
-    Follow(Arc<ControlState>, Vec<VolumeId>, Reply<()>),
-    /// Follow the control state up to this one at least, and wait until hosts that have lost access can change nothing. The
-    /// first such request must bring a source of credentials; from then on, the access rules follow the state.
-    CatchUp(Arc<ControlState>, Option<ChapSource>, Reply<()>),
-    /// Wait until this node executes or forwards the commands for a volume. Returns false after the timeout.
-    AwaitUsable(VolumeId, Duration, Reply<bool>),
-    /// Report with only this volume.
-    ReportVolume(VolumeId, Reply<Box<EngineReport>>),
-    /// Report the pool's outlook.
-    Outlook(Reply<PoolOutlook>),
-    /// Make the pool's space counts exact. This reads and writes a map that is on disk.
-    Recount(Reply<()>),
-    /// Start to compress all blocks that wait for it, cold or not.
-    Compress(Reply<()>),
-    /// Report what the pool lacks to have this many bytes free, beyond what compression is about to free.
-    Shortage(u64, Reply<u64>),
-    /// Report by how much the counts of used space may be too high. `None` until a recount, which this starts, has ended.
-    Overcount(Reply<Option<u64>>),
-    /// Record that a volume has been in use elsewhere. The versions are the origins of its clones.
-    BeginGap(VolumeId, gemel_volume::Absence, Vec<Version>, Reply<()>),
-    /// Report the rollbacks in progress, and pass them the cursors and limits in this state.
-    Rollbacks(Arc<ControlState>, Reply<BTreeMap<VolumeId, RollbackStatus>>),
+    /// Follow the control state up to this one at least. Returns the volumes that could not be opened or freed.
+    Follow(Following, Reply<VolumeFailures>),
+
+    Report(ReportScope, Reply<Box<EngineReport>>),
+    /// Report the sessions. With `true`, their load since it was last taken.
+    Sessions(bool, Reply<SessionsReport>),
+    /// Report the pool's space.
+    Room(RoomQuery, Reply<Room>),
+    /// List the snapshots of a served volume, oldest first. With a timeout, each has the bytes that dropping it would free. A
+    /// measurement that takes longer goes on, and a later request finds its result.
+    ListSnapshots(VolumeId, Option<Duration>, Reply<Vec<(VolumeSnapshot, Option<u64>)>>),
+    /// List the window of a served volume, oldest first. With a point and a count, list as many candidates that end with it.
+    RecoveryPoints(VolumeId, Option<(Version, usize)>, Reply<(Vec<RecoveryPoint>, Vec<Candidate>)>),
+    /// Find block runs in a view of a served volume.
+    Ranges(RangeQuery, Runs, Reply<RangeQueryResult>),
+    /// Read blocks of a served volume, whichever view its hosts have.
+    Read(VolumeId, View, Range<u64>, Reply<Vec<Bytes>>),
     /// Count the data that a rollback to this snapshot would write, in this node's copy of a volume. Without a snapshot,
     /// what the running one has yet to write, as far as that can be counted in a moment.
     RollbackBytes(VolumeId, Option<Version>, Reply<u64>),
-    /// A request for several volumes together.
-    Group(GroupRequest),
-    /// A request for a volume that is migrated from a foreign disk.
-    Migration(crate::internal_requests::MigrationRequest),
-    /// Take the disks in these slots out of the pool, unless it is a dry run. Returns the remaining capacity in bytes.
-    ShrinkPool(Vec<u8>, bool, Reply<u64>),
-    /// Make the leaving disks ordinary members again.
-    CancelShrink(Reply<()>),
-    /// Pause or limit the scrub, and restriping.
-    SetPaces([gemel_cluster::state::job::Pace; 2], Reply<()>),
-    /// Refuse a change of the disks as [`Self::ChangeDisks`] would, but change nothing.
-    CheckDisks(DiskChange, Reply<()>),
+    /// Verify a served volume, from this block on and for a moment. `None` if that is not possible now.
+    Verify(VolumeId, u64, Reply<Option<VerifiedPart>>),
+    /// Find what only a migration's source has, and what only the volume has. A disk and its size in blocks are compared with
+    /// the copies for some seconds.
+    Survey(VolumeId, Option<(Source, u64)>, Reply<Result<Survey, StepError>>),
+
+    /// Write whole blocks to a served volume, starting at the given block.
+    Write(VolumeId, u64, FillData, Reply<()>),
+    /// Clear a served volume from its end up to this size, and make a new version of it durable.
+    ClearBeyondEnd(VolumeId, u64, Reply<()>),
+    /// Take the next step of copying what a volume still reads from this source, or else from its origin. Without a step, remove
+    /// its link to them. `None` if the replica is not ready.
+    Copy(VolumeId, Option<Step>, Option<Source>, Reply<Option<Result<Stepped, StepError>>>),
+    /// Snapshot served volumes at one point in time, which may be shared with volumes that the other node serves. The names
+    /// must be new within their volumes.
+    TakeSnapshots(Vec<(VolumeId, SnapshotRecord)>, Option<GroupParticipant>, Reply<Vec<VolumeSnapshot>>),
+    /// Delete a snapshot of a served volume, unless it is protected at this time. Without a time, delete one that is set aside.
+    DropSnapshot(VolumeId, Version, Option<u64>, Reply<()>),
+    /// Add to the window of a served volume, unless space is exhausted. The versions are those that clones need.
+    TakeRecoveryPoint(VolumeId, NewPoint, Vec<Version>, Reply<WindowSpace>),
+    /// Delete surplus recovery points, except for the given versions. Returns how many were deleted.
+    DropRecoveryPoints(VolumeId, PruneRule, Vec<Version>, Reply<usize>),
+    /// Take a cut. Returns the cuts that this node knows, and the due volumes that have taken part.
+    Cut(NewCut, Reply<(CutNumbers, BTreeSet<VolumeId>)>),
+    /// Roll a served volume back to a snapshot. Its contents are kept as a new snapshot with the given record.
+    RollBack(VolumeId, Version, SnapshotRecord, Reply<VolumeSnapshot>),
+    /// Carry out the current phase of the group rollback with this number, at this time, for the served volumes.
+    RollBackGroup(u64, u64, Reply<Option<PhaseResults>>),
     /// Free the replica of a volume that has become local to the other node.
     FreeReplica(VolumeId, Reply<()>),
-    /// Makes a new version of a served volume durable, without changing its data.
-    Mark(VolumeId, Reply<()>),
-    /// Report the settings that the pool has stored for a volume.
-    StoredSettings(VolumeId, Reply<VolumeSettings>),
-    /// The smallest size in bytes that holds all data of a volume in the pool, served or not.
-    DataEnd(VolumeId, Reply<u64>),
-    /// Have the other node replace the damaged parts of this node's map of a volume, after moving the volume there. Returns
-    /// whether the resync has started.
-    RepairMap(VolumeId, Reply<bool>),
-    /// Verify a volume that this node serves, from this block on and for a moment. `None` if that is not possible now.
-    Verify(VolumeId, u64, Reply<Option<VerifiedPart>>),
-    /// Report whether a write to a volume that this node serves is waiting for space, or has failed for lack of it since
-    /// the last such request.
-    PollStarved(VolumeId, Reply<bool>),
-    /// Report the bytes that dropping a snapshot would free. If that takes longer than the timeout, the answer is `None`, and
-    /// a later request finds the result.
-    SnapshotSpace(VolumeId, Version, Duration, Reply<Option<u64>>),
-    /// Shut down: log out initiators, drain commands and close the pool cleanly.
-    Stop(Reply<()>),
+    /// Hand a volume over to the other node, for this reason. Without one, take it by force, although this node lacks
+    /// acknowledged writes. Returns whether that has begun. The control state shows when it is complete.
+    ChangePrimary(VolumeId, Option<Message>, Reply<bool>),
+    /// Remove all reservations and registrations of a served volume.
+    ClearReservations(VolumeId, Reply<()>),
+
+    /// Change the pool's disks. With `true`, only check the change.
+    ChangeDisks(DiskChange, bool, Reply<()>),
+    /// Expand the pool, or only plan that, with the parity that the tier is to have.
+    ExpandPool(ExpandRequest, Option<u32>, Reply<ExpansionPlan>),
+    /// Make these the slots whose disks leave the pool. With `true`, only plan that. Returns the remaining capacity in bytes.
+    ShrinkPool(Vec<u8>, bool, Reply<u64>),
+    /// Start to compress all blocks that wait for it, cold or not.
+    Compress(Reply<()>),
+    /// Count the used space again. Returns by how much the counts may be too high, or `None` while that is unknown. With
+    /// `true`, wait until they are exact, which rewrites a map that is on disk.
+    Recount(bool, Reply<Option<u64>>),
+    /// Stop the mirrored volumes cleanly, and start none for this time; zero cancels that. Without a time, shut down: log out
+    /// initiators, drain commands and close the pool.
+    Stop(Option<Duration>, Reply<()>),
 }
 
-/// The usual reason of a [`Request::HandOver`].
+/// The usual reason of a [`Request::ChangePrimary`].
 pub fn moved_by_administrator() -> Message {
     message!("move-reason-administrator")
 }
@@ -254,17 +193,6 @@ pub enum WindowSpace {
     Lacking(u32),
     /// A write has been refused since the last request, or there would be no room for a window even without its recovery points.
     Exhausted,
-}
-
-/// The result of [`Request::CopyInherited`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InheritedCopy {
-    /// Continue at this block.
-    ContinueAt(u64),
-    /// Nothing is left.
-    Done,
-    /// The replica is not ready yet.
-    NotReady,
 }
 
 /// Failure of a request to the data plane.
@@ -360,6 +288,12 @@ impl EngineHandle {
         self.start(make).await?.await.map_err(|_| EngineError::Ended)?
     }
 
+    /// The snapshots of a served volume, oldest first.
+    pub async fn snapshots(&self, id: VolumeId) -> Result<Vec<VolumeSnapshot>, EngineError> {
+        let listed = self.ask(|reply| Request::ListSnapshots(id, None, reply)).await?;
+        Ok(listed.into_iter().map(|(snapshot, _)| snapshot).collect())
+    }
+
     /// Completes when the data plane's thread has exited.
     pub async fn closed(&self) {
         self.queue.closed().await;
@@ -408,6 +342,13 @@ pub struct EngineReport {
     pub mirror: Option<DirectionStatus>,
     /// What limits throughput.
     pub performance: PerformanceReport,
+    /// Not in the report of one volume.
+    pub outlook: Arc<PoolOutlook>,
+    pub failures: VolumeFailures,
+    /// In the report of one volume, served or not: the records of its snapshots in this pool, without recovery points.
+    pub snapshot_records: Vec<Bytes>,
+    /// In the same: the protected snapshots that a forced promotion has discarded, and that exist only on this node.
+    pub set_aside: Vec<VolumeSnapshot>,
 }
 
 impl EngineReport {
@@ -456,8 +397,11 @@ pub struct VolumeReport {
     pub moments: u64,
     /// The earliest time to which the volume can be restored, if it has a retention window.
     pub kept_since_unix_ms: Option<u64>,
-    /// Progress of a rollback: blocks done and total blocks.
-    pub rollback: Option<(u64, u64)>,
+    pub rollback: Option<RollbackStatus>,
+    /// What the pool records of the disk that the volume is migrated from, and whether it has been given that disk.
+    pub source: Option<(SourceLink, bool)>,
+    /// Whether it is in service as a local volume.
+    pub is_local: bool,
     /// The state of this node's replica, if the volume is mirrored.
     pub part: Option<ReplicaReport>,
     /// The initiator that holds a reservation made with RESERVE. Only the primary knows it.

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
-use super::faults::Faults;
+use super::last_errors::LastErrors;
 use super::peer_events::PeerEvents;
 use super::state_directory::{EVENTS, FORMER_EVENTS, PEER_EVENTS, StateDirectory, StateError};
 use gemel_base::sync::Mutex;
@@ -72,7 +72,7 @@ pub struct Report {
 #[derive(Clone, Debug)]
 pub struct EventReporter {
     queue: mpsc::Sender<Report>,
-    faults: Faults,
+    errors: LastErrors,
 }
 
 /// The in-memory log, shared with its readers.
@@ -84,7 +84,7 @@ pub struct EventLog {
     newest_before_start: u64,
     of_peer: Arc<PeerEvents>,
     former: Arc<PeerEvents>,
-    pub(crate) faults: Faults,
+    pub(crate) errors: LastErrors,
 }
 
 /// Numbers and saves events. [Run](EventWriter::run) it on the control thread.
@@ -116,16 +116,16 @@ pub fn open(
     let recent = Arc::new(Mutex::new(recent));
     let of_peer = Arc::new(PeerEvents::open(state.clone(), PEER_EVENTS, keep)?);
     let former = Arc::new(PeerEvents::open(state.clone(), FORMER_EVENTS, keep)?);
-    let faults = Faults::default();
+    let errors = LastErrors::default();
     let log = EventLog {
         recent: recent.clone(),
         newest: newest_receiver,
         newest_before_start: last,
         of_peer,
         former,
-        faults: faults.clone(),
+        errors: errors.clone(),
     };
-    Ok((EventReporter { queue: sender, faults }, log, EventWriter { queue, recent, newest, state, keep }))
+    Ok((EventReporter { queue: sender, errors }, log, EventWriter { queue, recent, newest, state, keep }))
 }
 
 impl EventReporter {
@@ -145,8 +145,8 @@ impl EventReporter {
     }
 
     /// Where lasting faults are reported.
-    pub fn faults(&self) -> &Faults {
-        &self.faults
+    pub fn last_errors(&self) -> &LastErrors {
+        &self.errors
     }
 
     fn report(&self, severity: Severity, kind: &'static str, message: Message, evidence: &[(&str, String)]) {

@@ -1,55 +1,96 @@
-//! Parameters and replies of requests to the data plane: groups of volumes, migrations, credentials and the pool's outlook.
+//! Parameters and replies of requests to the data plane: what it follows, its views of volumes, and the pool's space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::engine::{ChapRule, EngineError, Reply, VolumeReport, VolumeSpec};
+use crate::engine::{ChapRule, EngineError, VolumeReport};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::Phase;
 use gemel_jobs::damage::VolumeDamage;
 use gemel_message::Message;
-use gemel_migration::{Step, StepError, Stepped};
 use gemel_store_api::outlook::{CacheUsage, CompressionUsage, SpaceOutlook};
-use gemel_store_api::source::{ForeignDisk, SourceLink};
-use gemel_volume::recovery_line::{Candidate, CutNumbers};
+use gemel_store_api::source::ForeignDisk;
+use gemel_store_api::space::Headroom;
+use gemel_volume::recovery_line::CutNumbers;
 use tokio::sync::oneshot;
 
-/// A request within [`crate::engine::Request::Group`].
-pub enum GroupRequest {
-    /// Take a cut. Returns the cuts that this node knows, and the due volumes that have taken part.
-    Cut(NewCut, Reply<(CutNumbers, BTreeSet<VolumeId>)>),
-    /// List up to this many recovery points of a volume, ending with the given one.
-    Candidates(VolumeId, Version, usize, Reply<Vec<Candidate>>),
-    /// Carry out the current phase of the group rollback with this number, at this time, for the volumes that this node
-    /// serves.
-    RollBack(u64, u64, Reply<Option<PhaseResults>>),
-    /// Open new local volumes, with one change of the control state.
-    Open(Vec<VolumeSpec>, Reply<()>),
+/// A control state, what only the control thread can add to it, and what the caller waits for. The reply always waits until hosts
+/// that have lost access can change nothing.
+#[derive(Default)]
+pub struct Following {
+    pub state: Arc<ControlState>,
+    /// From the first one on, the access rules follow the state.
+    pub chap: Option<ChapSource>,
+    /// The sources of migrations that have been opened or closed.
+    pub sources: Vec<(VolumeId, Option<Source>)>,
+    /// The volumes with a damaged map whose copy on the other node is intact.
+    pub repairable: Vec<VolumeId>,
+    /// Wait until these volumes have their labels and sizes.
+    pub labelled: Vec<VolumeId>,
+    /// Wait until the pool is reported, and has tried to open its local volumes and to free the purged ones.
+    pub awaits_pool: bool,
+    /// Wait until this node executes or forwards the commands for this volume.
+    pub usable: Option<VolumeId>,
 }
 
-/// A request within [`crate::engine::Request::Migration`].
-pub enum MigrationRequest {
-    /// Set the disk from which a volume's uncopied blocks are read.
-    Attach(VolumeId, Option<Box<dyn ForeignDisk + Send + Sync>>, Reply<()>),
-    /// Set the volumes whose migration the cluster knows, also if their source is closed.
-    SetKnown(BTreeSet<VolumeId>, Reply<()>),
-    /// Take a step with this source. `None` if the replica is not ready for it.
-    Step(VolumeId, Box<dyn ForeignDisk + Send + Sync>, Step, Reply<Option<Result<Stepped, StepError>>>),
-    /// Remove a volume's link to its source. False if the replica is not ready for that.
-    Unlink(VolumeId, Reply<bool>),
-    /// Find what only the source has, and what only the volume has.
-    Survey(VolumeId, Reply<gemel_migration::Survey>),
-    /// Read these blocks as they were copied from the source, if they all were.
-    ReadCopy(
-        VolumeId,
-        std::ops::Range<u64>,
-        Reply<Option<Result<bytes::Bytes, gemel_store_api::source::SourceError>>>,
-    ),
-    /// Compare a disk with the copies before this block, for some seconds. Returns the blocks of equal data.
-    Compare(VolumeId, Box<dyn ForeignDisk + Send + Sync>, u64, Reply<Result<u64, StepError>>),
-    /// List the links in the pool.
-    Links(Reply<BTreeMap<VolumeId, SourceLink>>),
+/// Why local volumes could not be opened, and why purged ones could not be freed. Both are tried again.
+pub type VolumeFailures = BTreeMap<VolumeId, Message>;
+
+/// The disk from which a volume's uncopied blocks are read.
+pub type Source = Box<dyn ForeignDisk + Send + Sync>;
+
+/// The volumes in a report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReportScope {
+    None,
+    One(VolumeId),
+    All,
+}
+
+/// The contents of a volume that a read returns.
+#[derive(Clone, Copy, Debug)]
+pub enum View {
+    /// Those of a snapshot, or else the current ones.
+    At(Option<Version>),
+    /// What a migration has copied from its source. The read is empty unless all its blocks still are such copies.
+    Copied,
+}
+
+/// The runs that a query finds.
+#[derive(Clone, Copy, Debug)]
+pub enum Runs {
+    All,
+    /// Where a snapshot's map is damaged: those that hold data as mapped, and those that the damage hides.
+    Readable,
+    /// The whole range, if it begins at the volume's end and a shrink has cut off data of the snapshot there.
+    CutOff,
+}
+
+/// What a window gains.
+pub enum NewPoint {
+    /// A recovery point at this time, if there is one and the volume was written since the last point.
+    Due(Option<u64>),
+    /// A gap, because the volume has been in use elsewhere.
+    Gap(gemel_volume::Absence),
+}
+
+#[derive(Default)]
+pub struct RoomQuery {
+    /// The free space that is wanted. Compression starts if it can free that.
+    pub wanted_bytes: u64,
+    /// A served volume whose writes wait for the caller to free space, while such queries go on.
+    pub relieved: Option<VolumeId>,
+}
+
+#[derive(Default)]
+pub struct Room {
+    /// The capacity, and the space that is neither used nor reserved. `None` while that is unknown.
+    pub headroom: Option<Headroom>,
+    /// What is lacking of the wanted space, beyond what compression is about to free.
+    pub shortage_bytes: u64,
+    /// Whether a write to the relieved volume waits for space, or has failed for lack of it since the last query.
+    pub is_starved: bool,
 }
 
 /// A phase of a group rollback, and for each volume the epoch in which it has completed that phase.

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use gemel_base::units::VolumeId;
+use gemel_message::Message;
 
 /// An initiator's name, and a volume that it uses.
 pub type HostVolume = (String, VolumeId);
@@ -45,12 +47,25 @@ pub enum Validity {
 /// The sessions of a node.
 #[derive(Clone, Debug, Default)]
 pub struct SessionsReport {
+    /// If this is asked for, the other fields are empty.
+    pub load: LoadReport,
     /// The current sessions.
     pub sessions: Vec<SessionReport>,
     /// The logins that were redirected from a floating address since the last report.
     pub redirected: Vec<HostVolume>,
-    /// The initiators that a limit has turned away recently.
-    pub turned_away: Vec<String>,
+    /// Ordered by initiator.
+    pub refused: Vec<RefusedLogin>,
+}
+
+/// An initiator's refused logins to one target, since it last had one accepted.
+#[derive(Clone, Debug)]
+pub struct RefusedLogin {
+    pub initiator: String,
+    /// Why it has not been authenticated, and what to do. `None` if a limit has turned it away.
+    pub reason: Option<[Message; 2]>,
+    pub count: u32,
+    /// The time since the last one.
+    pub age: Duration,
 }
 
 /// Reads and writes, by host and volume.

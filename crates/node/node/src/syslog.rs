@@ -15,7 +15,7 @@ use tokio::net::{TcpStream, UdpSocket, UnixDatagram};
 use tokio::task::JoinSet;
 
 use super::event_log::{Event, EventLog, Severity};
-use super::faults::{FaultKind, Faults};
+use super::last_errors::{Attempt, LastErrors};
 use gemel_message::{Message, message};
 
 /// A syslog destination: `udp:ADDRESS:PORT`, `tcp:ADDRESS:PORT`, or the path of a socket such as `/dev/log`.
@@ -62,7 +62,7 @@ async fn forward(log: EventLog, node: String, mut sender: Sender) {
     loop {
         newest.borrow_and_update();
         for event in log.after(sent, usize::MAX) {
-            sender.send(&message(&event, &node, std::process::id()), &log.faults).await;
+            sender.send(&message(&event, &node, std::process::id()), &log.errors).await;
             if sender.is_lost {
                 break;
             }
@@ -115,11 +115,11 @@ impl Sender {
         Self { receiver, stream: None, is_lost: false }
     }
 
-    async fn send(&mut self, text: &str, faults: &Faults) {
+    async fn send(&mut self, text: &str, errors: &LastErrors) {
         let name = name(&self.receiver);
         let sent = in_time(&name, self.try_send(text)).await;
         self.is_lost = sent.is_err();
-        faults.set(FaultKind::Unavailable, &format!("events.syslog {name}"), sent.err());
+        errors.set(Attempt::Use, &format!("events.syslog {name}"), sent.err());
     }
 
     async fn try_send(&mut self, text: &str) -> io::Result<()> {
@@ -228,20 +228,20 @@ mod tests {
         runtime.block_on(async {
             let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let mut buffer = [0; 64];
-            Sender::new(Receiver::Udp(udp.local_addr().unwrap())).send("one", &Faults::default()).await;
+            Sender::new(Receiver::Udp(udp.local_addr().unwrap())).send("one", &LastErrors::default()).await;
             let length = udp.recv(&mut buffer).await.unwrap();
             assert_eq!(&buffer[..length], b"one");
 
             let place = tempfile::tempdir().unwrap();
             let local = UnixDatagram::bind(place.path().join("log")).unwrap();
-            Sender::new(Receiver::Local(place.path().join("log"))).send("two", &Faults::default()).await;
+            Sender::new(Receiver::Local(place.path().join("log"))).send("two", &LastErrors::default()).await;
             let length = local.recv(&mut buffer).await.unwrap();
             assert_eq!(&buffer[..length], b"two");
 
             let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut sender = Sender::new(Receiver::Tcp(tcp.local_addr().unwrap()));
-            sender.send("three", &Faults::default()).await;
-            sender.send("four", &Faults::default()).await;
+            sender.send("three", &LastErrors::default()).await;
+            sender.send("four", &LastErrors::default()).await;
             let (mut stream, _) = tcp.accept().await.unwrap();
             let mut text = [0; 13];
             tokio::io::AsyncReadExt::read_exact(&mut stream, &mut text).await.unwrap();
@@ -249,13 +249,13 @@ mod tests {
             // The receiver restarts.
             drop(stream);
             sender.stream.as_ref().unwrap().readable().await.unwrap();
-            sender.send("after", &Faults::default()).await;
+            sender.send("after", &LastErrors::default()).await;
             let (mut stream, _) = tokio::time::timeout(SEND_TIMEOUT, tcp.accept()).await.unwrap().unwrap();
             tokio::io::AsyncReadExt::read_exact(&mut stream, &mut text[..7]).await.unwrap();
             assert_eq!(&text[..7], b"5 after");
             // An unreachable receiver is harmless.
             let mut lost = Sender::new(Receiver::Local(place.path().join("none")));
-            lost.send("five", &Faults::default()).await;
+            lost.send("five", &LastErrors::default()).await;
             assert!(lost.is_lost);
         });
     }

@@ -12,6 +12,74 @@ use tokio::net::TcpStream;
 
 use gemel_message::{Message, ToMessage, message};
 
+/// The state of a room's power supply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Supply {
+    /// On mains power.
+    Online,
+    OnBattery,
+    /// The battery is low.
+    Low,
+    /// The UPS does not report its state.
+    Unknown,
+}
+
+impl Supply {
+    /// Classifies a UPS reading.
+    pub fn of(reading: Reading, limits: Limits) -> Self {
+        let is_at_most =
+            |value: Option<u64>, limit: u64| limit > 0 && value.is_some_and(|value| value <= limit);
+        let is_empty = is_at_most(reading.charge_percent.map(u64::from), limits.charge_percent.into())
+            || is_at_most(reading.runtime_seconds, limits.runtime_seconds);
+        match reading {
+            Reading { is_forced: true, .. } => Self::Low,
+            Reading { is_on_battery: true, is_low, .. } if is_low || is_empty => Self::Low,
+            Reading { is_on_battery: true, .. } => Self::OnBattery,
+            Reading { is_on_line: true, .. } => Self::Online,
+            _ => Self::Unknown,
+        }
+    }
+
+    /// The state to assume if the UPS last reported `self` and has not responded since. A battery that cannot be
+    /// monitored counts as low.
+    #[must_use]
+    pub fn after_silence(self, silent_for: Duration) -> Self {
+        match self {
+            Self::OnBattery if silent_for < SILENCE_ON_BATTERY => Self::OnBattery,
+            Self::OnBattery | Self::Low => Self::Low,
+            Self::Online | Self::Unknown => Self::Unknown,
+        }
+    }
+
+    /// The state's name in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Online => "online",
+            Self::OnBattery => "on-battery",
+            Self::Low => "low",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    /// Parses a state's name.
+    pub fn named(name: &str) -> Self {
+        let all = [Self::Online, Self::OnBattery, Self::Low];
+        all.into_iter().find(|supply| supply.name() == name).unwrap_or(Self::Unknown)
+    }
+}
+
+/// Thresholds at which a battery counts as low, even if the UPS does not report that yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Battery charge.
+    pub charge_percent: u32,
+    /// Remaining runtime.
+    pub runtime_seconds: u64,
+}
+
+/// Matches `DEADTIME` of NUT's upsmon.
+pub const SILENCE_ON_BATTERY: Duration = Duration::from_secs(15);
+
 /// The port of `upsd` (RFC 9271 section 4).
 const PORT: u16 = 3493;
 /// Timeout of a complete query.

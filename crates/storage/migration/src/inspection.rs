@@ -19,6 +19,8 @@ pub struct Survey {
     pub missing_within: Range<u64>,
     /// The blocks that hosts have written.
     pub written_blocks: u64,
+    /// The blocks in which a disk that was compared has the same data.
+    pub equal_blocks: u64,
 }
 
 impl<S: LocalStore> Copies<'_, S> {

@@ -56,7 +56,7 @@ pub struct Copier<'a, S> {
 }
 
 /// One step of a pass over the source. Every pass copies the blocks that are still uncopied.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Step {
     /// What is left of the pass.
     pub blocks: Range<u64>,

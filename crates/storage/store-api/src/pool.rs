@@ -76,6 +76,8 @@ pub struct FastTierReport {
     pub capacity_bytes: u64,
     /// Space in use.
     pub used_bytes: u64,
+    /// The data of the volumes that are pinned to it, on either tier.
+    pub pinned_bytes: u64,
     /// False while it lacks redundancy. Writes then go to the capacity tier, and its data is moved there.
     pub is_writable: bool,
     /// Bytes read from the fast tier.

@@ -19,7 +19,8 @@ use gemel_jobs::migration::{self, Migrations, Migrator};
 use gemel_jobs::unmirror::{self, Unmirrorer, Unmirrors};
 use gemel_jobs::{Job, Node, Runner, Wait};
 use gemel_message::Message;
-use gemel_model::conditions::{NodeView, Observations};
+use gemel_model::facts::Facts;
+use gemel_model::observations::Observations;
 use gemel_store_api::INHERITED;
 
 impl DataPlane {
@@ -70,7 +71,7 @@ pub(super) fn alerts(
     state: &ControlState,
     node: &NodeName,
     now_ms: u64,
-    observed: &Observations,
+    observed: Observations,
     replica: impl Fn(gemel_base::units::VolumeId) -> Option<gemel_pair::ReplicaReport>,
 ) -> Vec<(String, String)> {
     let volumes = state.volumes_in_use().map(|record| gemel_node::engine::VolumeReport {
@@ -84,24 +85,16 @@ pub(super) fn alerts(
         moments: 0,
         kept_since_unix_ms: None,
         rollback: None,
+        source: None,
+        is_local: false,
         part: replica(record.id),
         reserved_by: None,
         statistics: Default::default(),
     });
-    let report = &gemel_node::engine::EngineReport { volumes: volumes.collect(), ..Default::default() };
-    let outlook = &Default::default();
-    let view = NodeView {
-        state,
-        node,
-        now_ms,
-        report,
-        outlook,
-        quorum: None,
-        state_dir: "".as_ref(),
-        observed,
-        explain: &|_, _, _| Vec::new(),
-    };
-    view.alerts().into_iter().map(|alert| (alert.kind, alert.action)).collect()
+    let report = gemel_node::engine::EngineReport { volumes: volumes.collect(), ..Default::default() };
+    let mut facts = Facts::new(state.clone().into(), node.clone(), now_ms);
+    facts.own = Observations { report: report.into(), ..observed }.into();
+    facts.alerts(&|_, _, _| Vec::new()).into_iter().map(|alert| (alert.kind, alert.action)).collect()
 }
 
 impl Node for DataPlane {

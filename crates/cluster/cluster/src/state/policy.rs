@@ -205,6 +205,13 @@ impl PolicyRules {
 }
 
 impl Policy {
+    /// Whether it has the schedule with this mark or, without one, a replication.
+    pub fn has_part(&self, name: &PolicyName, mark: Option<u64>) -> bool {
+        mark.map_or(self.rules.replication.is_some(), |mark| {
+            self.rules.schedules.iter().any(|schedule| schedule.mark(name) == mark)
+        })
+    }
+
     /// Whether it is attached to a volume, by name or by label.
     pub fn covers(&self, record: &VolumeRecord) -> bool {
         !record.is_snapshot_export && (self.volumes.contains(&record.id) || self.label_of(record).is_some())

@@ -30,7 +30,6 @@ use gemel_plan::replication::remotes::checked_addresses;
 use gemel_replication::recovery::Selection;
 use gemel_replication::{Failure, FailureKind, Finding, Inquiry};
 use gemel_source::{Condition, Description};
-use gemel_store_api::source::SourceLink;
 
 impl Site for ManagementService {
     async fn reports(&self) -> Result<Arc<Facts>, Refusal> {
@@ -84,10 +83,6 @@ impl Site for ManagementService {
         volume: VolumeName,
     ) -> Result<(Vec<messages::Snapshot>, Option<NodeName>), Refusal> {
         Ok(self.set_aside_snapshots(volume.as_str()).await)
-    }
-
-    async fn is_open(&self, volume: VolumeId) -> Result<Option<bool>, Refusal> {
-        Ok(self.control.volumes.is_open(volume))
     }
 
     async fn reclaim_space(&self) -> Result<(), Refusal> {
@@ -223,10 +218,6 @@ impl Site for ManagementService {
         settings: MigrationSettings,
     ) -> Result<Result<u64, StepError>, Refusal> {
         self.control.migrations.compare(volume, &settings).await
-    }
-
-    async fn source_link(&self, volume: VolumeId) -> Result<Option<SourceLink>, Refusal> {
-        Ok(self.control.migrations.links().await?.remove(&volume))
     }
 
     async fn survey(&self, volume: VolumeId) -> Result<(Arc<Survey>, Condition), Refusal> {

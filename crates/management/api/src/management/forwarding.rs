@@ -324,7 +324,7 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
             .binary_search_by_key(&volume.id, |known| known.id)
             .ok()
             .map(|index| &mut status.volumes[index]);
-        if let Some(known) = known.filter(|known| known.epoch == volume.epoch) {
+        if let Some(known) = known.filter(|known| known.epoch <= volume.epoch) {
             *known = messages::Volume { sessions: known.sessions, ..volume };
         }
     }

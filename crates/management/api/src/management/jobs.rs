@@ -14,7 +14,8 @@ impl Call for messages::ListJobsRequest {
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
         let (name, others) = (&request.get_ref().name, service.other_nodes(&request));
         let only = Some(name).filter(|name| !name.is_empty()).map(|name| parsed(name)).transpose()?;
-        let (mut jobs, mut missing_nodes) = match service.control.jobs.list(only).await {
+        let (mut jobs, mut missing_nodes) = match service.control.jobs.list(only, &request.get_ref().id).await
+        {
             Err(Refusal::Silent(_)) => (Vec::new(), vec![service.control.core.node().to_string()]),
             listed => (listed.map_err(status)?, Vec::new()),
         };
@@ -48,7 +49,7 @@ impl Call for messages::GetJobRequest {
     const ROLE: Role = Role::Viewer;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.job(&request.get_ref().name).await.map(Response::new)
+        service.job(&request.get_ref().name, &request.get_ref().id).await.map(Response::new)
     }
 }
 
@@ -72,7 +73,7 @@ impl Call for messages::ControlJobRequest {
 
     async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
         let (action, _) = action_of(self).map_err(status)?;
-        let listed = service.job(&self.name).await?;
+        let listed = service.job(&self.name, "").await?;
         match (parsed(&self.name)?, action) {
             ((JobKind::Migration, volume), Action::Cancel) => {
                 Ok(super::migrations::migrating_node(service, volume))
@@ -110,10 +111,10 @@ impl Finish<messages::Job> for ChangedJob {
 }
 
 impl ManagementService {
-    async fn job(&self, name: &str) -> Result<messages::Job, Status> {
+    async fn job(&self, name: &str, id: &str) -> Result<messages::Job, Status> {
         let (kind, subject) = parsed(name)?;
         let mut listed = self
-            .list_jobs(Request::new(messages::ListJobsRequest { name: name.to_owned() }))
+            .list_jobs(Request::new(messages::ListJobsRequest { name: name.to_owned(), id: id.to_owned() }))
             .await?
             .into_inner();
         let state = self.control.core.state();

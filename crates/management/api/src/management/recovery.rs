@@ -4,7 +4,7 @@ use super::replication::take_effect;
 use super::*;
 use gemel_cluster::state::ControlState;
 use gemel_control::control::now_ms;
-use gemel_plan::replication::recovery::{Orphans, Promotion, Reversed, Switching, rolled_back, selection};
+use gemel_plan::replication::recovery::{Orphans, Promotion, Reversed, Switching, selection};
 use gemel_plan::volumes::identity;
 use gemel_replication::age_ms;
 use gemel_replication::recovery::orphans::orphaned_ms;
@@ -21,17 +21,6 @@ impl Call for messages::GetRecoveryPlanRequest {
         let plan = plan(&state, &selection);
         let mut response = Response::new(plan_message(&state, &selection, &plan));
         gemel_rpc::warnings::attach(&mut response, Vec::from_iter(staying));
-        let earlier =
-            Vec::from_iter(rolled_back(&state, &selection, &plan).into_iter().map(|(record, _)| record.id));
-        if !earlier.is_empty()
-            && let Ok(now) =
-                messages::GetStatusRequest::run(service, Request::new(messages::GetStatusRequest {})).await
-        {
-            gemel_rpc::warnings::attach(
-                &mut response,
-                Vec::from_iter(space_warning(now.get_ref(), &earlier)),
-            );
-        }
         Ok(response)
     }
 }
@@ -219,16 +208,6 @@ impl ManagementService {
     }
 }
 
-/// Going back rewrites what later points have replaced, and those points keep their space.
-fn space_warning(now: &messages::Status, volumes: &[VolumeId]) -> Option<Message> {
-    let selected = now.volumes.iter().filter(|volume| volumes.contains(&VolumeId(volume.id)));
-    let needed_bytes: u64 = selected.map(|volume| volume.snapshot_bytes.min(volume.size_bytes)).sum();
-    let pools = now.pools.iter().filter(|pool| pool.capacity_bytes > 0);
-    let free_bytes = pools.map(|pool| pool.capacity_bytes.saturating_sub(pool.used_bytes)).min()?;
-    let [needed, free] = [needed_bytes, free_bytes].map(gemel_rpc::size::show);
-    (needed_bytes > free_bytes).then(|| message!("recovery-may-not-fit", needed, free))
-}
-
 fn ago_ms(seconds: u64) -> u64 {
     now_ms().saturating_sub(seconds.saturating_mul(1000))
 }
@@ -280,20 +259,5 @@ fn disk_message(state: &ControlState, disk: &Disk) -> messages::RecoveryDisk {
             .id
             .map(|id| format!("3{}", hex::encode(gemel_scsi::identity::naa(id.0))))
             .unwrap_or_default(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn going_back_warns_if_the_rewritten_data_may_not_fit() {
-        let volume = |id| messages::Volume { id, size_bytes: 30, snapshot_bytes: 90, ..Default::default() };
-        let pool = messages::Pool { capacity_bytes: 300, used_bytes: 250, ..Default::default() };
-        let now =
-            messages::Status { volumes: vec![volume(1), volume(2)], pools: vec![pool], ..Default::default() };
-        assert!(space_warning(&now, &[VolumeId(1)]).is_none());
-        assert!(space_warning(&now, &[VolumeId(1), VolumeId(2)]).is_some());
     }
 }

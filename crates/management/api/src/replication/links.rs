@@ -23,7 +23,7 @@ use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_control::control::{Control, Refusal, now_ms, status};
 use gemel_message::{Message, ToMessage, message};
-use gemel_node::faults::FaultKind;
+use gemel_node::last_errors::Attempt;
 use gemel_peer::link::root_cause;
 use gemel_peer::messages::replication_client::ReplicationClient;
 use gemel_peer::messages::replication_server::{Replication, ReplicationServer, SERVICE_NAME};
@@ -124,7 +124,7 @@ impl Links {
                 None
             };
             let fault = refusal.as_ref().map(Refusal::to_message);
-            links.control.core.events.faults().set(FaultKind::Unavailable, "replication.listen", fault);
+            links.control.core.events.last_errors().set(Attempt::Use, "replication.listen", fault);
             if let Some(refusal) = refusal
                 && reported.replace(refusal.to_string()) != reported
             {

@@ -280,6 +280,22 @@ impl Site for NodeSite {
             tokio::time::sleep(ROOM_POLL).await;
             room = measure().await?;
         }
+        if room < MIN_ROOM_BYTES
+            && self.state(|state| state.disposable_volumes().any(|record| state.is_replica(record.id)))
+        {
+            // Nothing is given up on an estimate.
+            self.recount().await;
+            if measure().await? < MIN_ROOM_BYTES
+                && self.control.remotes.purge_deleted_replica(remote, MIN_ROOM_BYTES).await?
+            {
+                // The pools free it in the background.
+                let freeing = std::time::Instant::now();
+                while measure().await? < MIN_ROOM_BYTES && freeing.elapsed() < MAX_ROOM_WAIT {
+                    tokio::time::sleep(ROOM_POLL).await;
+                }
+            }
+            room = measure().await?;
+        }
         Ok(room)
     }
 

@@ -190,7 +190,7 @@ async fn attempt(
     };
     attempts.note_contact(now_ms());
     if attempts.was_silent {
-        let job = client.get_job(GetJobRequest { name: format!("import:{volume}") }).await;
+        let job = client.get_job(GetJobRequest { name: format!("import:{volume}"), id: String::new() }).await;
         if !job.is_ok_and(|job| job.get_ref().phase == "copying") {
             return Err(CliError::Refused(format!(
                 "the import was cut off for too long to go on: check volume {volume}, and run the command again"

@@ -22,8 +22,7 @@ use gemel_jobs::{Node, Remedy, Runner, Wait};
 use gemel_message::{Message, ToMessage, message};
 use gemel_migration::{Condition, Step, StepError, Stepped};
 use gemel_model::conditions::quotas::QuotaUse;
-use gemel_node::engine::{InheritedCopy, Reply, Request};
-use gemel_node::internal_requests::{GroupRequest, MigrationRequest};
+use gemel_node::engine::{Reply, Request};
 use gemel_node::peer_clients::PeerClients;
 use gemel_node::runtime::ThreadRuntime;
 
@@ -49,7 +48,6 @@ impl Control {
                 runner
                     .every(0.5, "reach the other node's sources", || migrations.check_relays(others))
                     .boxed_local(),
-                runner.every(3.0, "list links to sources", || migrations.find_orphans()).boxed_local(),
                 runner.every(3.0, "save verifications", || verifier.keep_records()).boxed_local(),
                 runner.every(0.5, "undo imports", || imports.finish_abandoned_imports()).boxed_local(),
                 runner
@@ -140,13 +138,12 @@ impl Migrator for Control {
 
     async fn copy(&self, volume: VolumeId, step: Step) -> Result<Option<Stepped>, StepError> {
         let Some(source) = self.migrations.paths(volume, !step.compares) else { return Ok(None) };
-        let stepped = self
-            .ask(|reply| Request::Migration(MigrationRequest::Step(volume, Box::new(source), step, reply)));
+        let stepped = self.ask(|reply| Request::Copy(volume, Some(step), Some(Box::new(source)), reply));
         stepped.await.map_err(StepError::Source)?.transpose()
     }
 
     async fn unlink_source(&self, volume: VolumeId) -> Result<bool, Message> {
-        self.ask(|reply| Request::Migration(MigrationRequest::Unlink(volume, reply))).await
+        Ok(self.ask(|reply| Request::Copy(volume, None, None, reply)).await?.is_some())
     }
 }
 
@@ -157,7 +154,8 @@ impl Detacher for Control {
         else {
             return Ok(());
         };
-        let report = self.ask(|reply| Request::ReportVolume(clone, reply)).await?;
+        let report =
+            self.ask(|reply| Request::Report(gemel_node::engine::ReportScope::One(clone), reply)).await?;
         let quota = QuotaUse {
             volume: clone,
             name: record.name.to_string(),
@@ -172,15 +170,16 @@ impl Detacher for Control {
     }
 
     async fn copy_inherited(&self, clone: VolumeId, from: u64) -> Result<Option<u64>, Message> {
-        Ok(match self.ask(|reply| Request::CopyInherited(clone, from, reply)).await? {
-            InheritedCopy::ContinueAt(next) => Some(next),
-            InheritedCopy::Done => Some(END),
-            InheritedCopy::NotReady => None,
-        })
+        let step = Step { blocks: from..END, ..Step::default() };
+        Ok(self
+            .ask(|reply| Request::Copy(clone, Some(step), None, reply))
+            .await?
+            .and_then(Result::ok)
+            .map(|stepped| stepped.next))
     }
 
     async fn unlink_clone(&self, clone: VolumeId) -> Result<(), Message> {
-        self.ask(|reply| Request::UnlinkClone(clone, reply)).await
+        self.ask(|reply| Request::Copy(clone, None, None, reply)).await.map(drop)
     }
 
     fn detached(&self, VolumeRecord { name: volume, .. }: &VolumeRecord) {
@@ -194,9 +193,9 @@ impl Detacher for Control {
 
 impl Unmirrorer for Control {
     async fn check_dispensable(&self, volume: VolumeId) -> Result<(), Wait> {
-        self.inventory.reconcile().await.map_err(|refusal| refusal.to_message())?;
+        self.inventory.until_reported().await.map_err(|refusal| refusal.to_message())?;
         // Only this node has the protected snapshots that a forced primary has given up.
-        let aside = self.ask(|reply| Request::SetAside(volume, reply)).await?;
+        let aside = self.data_plane.set_aside(volume).await.map_err(|error| error.to_message())?;
         let protected = aside
             .iter()
             .find(|snapshot| snapshot.record.is_protected(self.snapshots.time_for(&snapshot.record)));
@@ -214,7 +213,7 @@ impl GroupMember for Control {
     async fn carry_out(&self, id: u64) -> Result<Option<PhaseResults>, Message> {
         let state = self.core.state();
         self.data_plane.catch_up().await.map_err(|refusal| refusal.to_message())?;
-        let done = self.ask(|reply| Request::Group(GroupRequest::RollBack(id, now_ms(), reply))).await?;
+        let done = self.ask(|reply| Request::RollBackGroup(id, now_ms(), reply)).await?;
         let Some(((phase, results), rollback)) = done.zip(state.group_rollbacks().get(&id)) else {
             return Ok(None);
         };

@@ -15,16 +15,14 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{Command, ControlState, Outcome, Rejection, VolumeKind};
+use gemel_cluster::state::{Command, ControlState, Outcome, Rejection};
 use gemel_jobs::JobKind;
 use gemel_message::{Message, message};
 use gemel_model::conditions::members::is_in_service;
 use gemel_model::impact::Change;
-use gemel_node::engine::VolumeSpec;
 use gemel_node::event_log::EventReporter;
 use gemel_node::remembered::Remembered;
 use gemel_node::state_directory::StateDirectory;
-use gemel_node::volume_spec::volume_spec;
 use gemel_peer::quorum::{PeerStatus, QuorumHandle};
 use gemel_plan::volumes::{check_not_replica, check_writable};
 pub(super) use gemel_plan::{clamp, volumes::has_copy, volumes::mirrored};
@@ -224,15 +222,6 @@ impl Core {
         look(&self.state())
     }
 
-    /// The local (unmirrored) volumes that this node serves.
-    pub(crate) fn volume_specs(&self) -> Vec<VolumeSpec> {
-        self.look(|state| {
-            let is_own = |record: &&VolumeRecord| record.primary == self.node && record.recovery.is_none();
-            let own = state.volumes_of(VolumeKind::Local).filter(is_own);
-            own.map(|record| volume_spec(state, record)).collect()
-        })
-    }
-
     /// Whether a node belongs to the cluster.
     pub fn is_member(&self, node: &NodeName) -> bool {
         self.state().nodes().any(|(name, _)| name == node)
@@ -243,17 +232,6 @@ impl Core {
         self.look(|state| {
             let own = state.nodes().find(|(name, _)| **name == self.node);
             own.map_or(1, |(_, node)| node.portal_group_tag)
-        })
-    }
-
-    /// Deleted volumes whose space this node has not reclaimed yet, clones before their origins.
-    pub fn volumes_to_purge(&self) -> Vec<VolumeId> {
-        self.look(|state| {
-            let awaits = state.tombstones().filter(|(_, tombstone)| tombstone.awaiting.contains(&self.node));
-            let mut volumes: Vec<VolumeId> = awaits.map(|(id, _)| id).collect();
-            // A clone has a higher ID than its origin.
-            volumes.reverse();
-            volumes
         })
     }
 

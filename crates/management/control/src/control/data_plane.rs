@@ -14,13 +14,16 @@ use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_message::message;
-use gemel_model::space::{copying_floor, shedding_floor, unused_reservations};
+use gemel_model::space::{copying_floor, floor, unused_reservations};
 use gemel_node::disks::ScrubProgress;
 use gemel_node::engine::{
     AccessRules, ChapRule, EngineError, EngineHandle, EngineReport, PoolReport, Reply, Request,
 };
+use gemel_node::engine::{Following, ReportScope, RoomQuery, VolumeFailures, VolumeSnapshot};
 use gemel_node::internal_requests::{ChapSource, PoolOutlook};
 use gemel_node::volume_access::volume_access;
+use gemel_store_api::space::Headroom;
+use gemel_volume::RecoveryPoint;
 
 /// The link to the data plane.
 pub struct DataPlane {
@@ -29,9 +32,8 @@ pub struct DataPlane {
     engine: Opaque<EngineHandle>,
     /// The credentials as of the last time that the data plane was told to take them.
     sent_chap: Opaque<Mutex<Option<Vec<ChapRule>>>>,
-    /// The last pool report, and the outlook that came with it.
-    pool: Opaque<Mutex<PoolReport>>,
-    outlook: Opaque<Mutex<Arc<PoolOutlook>>>,
+    /// The pool and its outlook in the last report.
+    pool: Opaque<Mutex<(PoolReport, Arc<PoolOutlook>)>>,
     /// The unused reservations in that report, except those of volumes that a background copy fills.
     reserved_bytes: Opaque<Mutex<u64>>,
     is_stopping: AtomicBool,
@@ -46,7 +48,6 @@ impl DataPlane {
             engine: engine.into(),
             sent_chap: Mutex::default().into(),
             pool: Mutex::default().into(),
-            outlook: Mutex::default().into(),
             reserved_bytes: Mutex::default().into(),
             is_stopping: AtomicBool::new(false),
             disk_errors: DiskErrors::load(core.records.path()),
@@ -68,13 +69,13 @@ impl DataPlane {
         let deleted: BTreeSet<VolumeId> =
             self.core.state().disposable_volumes().map(|record| record.id).collect();
         let hidden = report.volumes.extract_if(.., |volume| deleted.contains(&volume.id));
-        report.pool.deleted_bytes = hidden.map(|volume| self.outlook().stored_bytes(&volume)).sum();
+        report.pool.deleted_bytes = hidden.map(|volume| report.outlook.stored_bytes(&volume)).sum();
         report.pool.used_bytes = report.pool.used_bytes.saturating_sub(report.pool.deleted_bytes);
     }
 
     fn note_reservations(&self, report: &EngineReport) {
         let state = self.core.state();
-        let all = unused_reservations(&state, &self.core.node, report, &self.outlook());
+        let all = unused_reservations(&state, &self.core.node, report);
         let others = all.into_iter().filter(|(record, _)| {
             record.detach.is_none()
                 && !state.migrations().get(&record.id).is_some_and(|migration| migration.is_active())
@@ -91,9 +92,7 @@ impl DataPlane {
 
     /// Asks the data plane for its current report, in which deleted volumes do not count.
     pub async fn report(&self) -> Result<Box<EngineReport>, Refusal> {
-        let mut report = self.ask(Request::Report).await?;
-        let outlook = Arc::new(self.ask_outlook().await?);
-        *self.outlook.lock() = outlook;
+        let mut report = self.raw_report(ReportScope::All).await?;
         self.hide_deleted(&mut report);
         self.note_reservations(&report);
         self.disk_errors.add_earlier(&mut report.pool.disks);
@@ -102,30 +101,45 @@ impl DataPlane {
         {
             self.core.set_ending(gemel_jobs::JobKind::Rebuild, self.core.node.as_str(), &disk.id);
         }
-        *self.pool.lock() = report.pool.clone();
+        *self.pool.lock() = (report.pool.clone(), report.outlook.clone());
         Ok(report)
+    }
+
+    /// A report as the data plane gives it, with the deleted volumes.
+    pub(super) async fn raw_report(&self, scope: ReportScope) -> Result<Box<EngineReport>, EngineError> {
+        self.ask(|reply| Request::Report(scope, reply)).await
+    }
+
+    /// Has the data plane follow the control state as it is now, with these additions.
+    pub(crate) async fn follow(&self, following: Following) -> Result<VolumeFailures, Refusal> {
+        let state = self.core.state();
+        let rules = self.secrets.chap_rules(&state);
+        self.secrets.report_unreadable_secrets(&rules);
+        // They also change without the state, when the key that decrypts them is put back.
+        let chap = (self.sent_chap.lock().as_ref() != Some(&rules)).then(|| {
+            let secrets = self.secrets.clone();
+            Arc::new(move |state: &ControlState| secrets.chap_rules(state)) as ChapSource
+        });
+        let followed =
+            self.engine.start(|reply| Request::Follow(Following { state, chap, ..following }, reply)).await?;
+        *self.sent_chap.lock() = Some(rules);
+        Ok(followed.await.map_err(|_| EngineError::Ended)??)
     }
 
     /// Waits until the data plane has followed the control state as it is now, and hosts that have lost access can change
     /// nothing. It does not wait for the pool.
     pub async fn catch_up(&self) -> Result<(), Refusal> {
-        let state = self.core.state();
-        let chap = self.secrets.chap_rules(&state);
-        self.secrets.report_unreadable_secrets(&chap);
-        // They also change without the state, when the key that decrypts them is put back.
-        let sent = || self.sent_chap.lock();
-        let source = (sent().as_ref() != Some(&chap)).then(|| {
-            let secrets = self.secrets.clone();
-            Arc::new(move |state: &ControlState| secrets.chap_rules(state)) as ChapSource
-        });
-        let followed = self.engine.start(|reply| Request::CatchUp(state, source, reply)).await?;
-        *sent() = Some(chap);
-        Ok(followed.await.map_err(|_| EngineError::Ended)??)
+        self.follow(Following::default()).await.map(drop)
     }
 
-    /// Waits until the control state has this entry and the data plane has followed it, and until hosts can use `volume`
+    /// Also waits until the pool is reported, has opened its local volumes and has freed the purged ones, or has failed to.
+    pub(super) async fn reconcile(&self) -> Result<VolumeFailures, Refusal> {
+        self.follow(Following { awaits_pool: true, ..Following::default() }).await
+    }
+
+    /// Waits until the control state has this entry and the data plane has followed it, and until hosts can use `usable`
     /// through this node.
-    pub async fn catch_up_with(&self, index: u64, volume: Option<VolumeId>) -> Result<(), Refusal> {
+    pub async fn catch_up_with(&self, index: u64, usable: Option<VolumeId>) -> Result<(), Refusal> {
         let has_entry = |state: &ControlState| state.applied_index() >= index;
         let late = || Refusal::Unknown(message!("change-not-confirmed", node = self.core.node));
         if let Some(quorum) = self.core.quorum()
@@ -134,49 +148,68 @@ impl DataPlane {
             return Err(late());
         }
         self.catch_up().await?;
-        let Some(id) = volume else { return Ok(()) };
-        let usable = |reply| Request::AwaitUsable(id, CATCH_UP_TIMEOUT, reply);
-        if self.ask(usable).await? { Ok(()) } else { Err(late()) }
+        let waited =
+            tokio::time::timeout(CATCH_UP_TIMEOUT, self.follow(Following { usable, ..Following::default() }));
+        if usable.is_some() { waited.await.map_err(|_| late())?.map(drop) } else { Ok(()) }
     }
 
     /// Waits until the pool has stored the current labels of these volumes.
-    pub(super) async fn store_labels(&self, volumes: Vec<VolumeId>) -> Result<(), Refusal> {
-        if volumes.is_empty() {
+    pub(super) async fn store_labels(&self, labelled: Vec<VolumeId>) -> Result<(), Refusal> {
+        if labelled.is_empty() {
             return Ok(());
         }
-        Ok(self.ask(|reply| Request::Follow(self.core.state(), volumes, reply)).await?)
+        self.follow(Following { labelled, ..Following::default() }).await.map(drop)
     }
 
-    pub(super) async fn ask_outlook(&self) -> Result<PoolOutlook, EngineError> {
-        self.ask(Request::Outlook).await
+    pub(super) async fn ask_outlook(&self) -> Result<Arc<PoolOutlook>, EngineError> {
+        Ok(self.raw_report(ReportScope::None).await?.outlook)
+    }
+
+    /// The snapshots of a served volume, oldest first.
+    pub(super) async fn snapshots(&self, id: VolumeId) -> Result<Vec<VolumeSnapshot>, EngineError> {
+        self.engine.snapshots(id).await
+    }
+
+    pub(super) async fn set_aside(&self, id: VolumeId) -> Result<Vec<VolumeSnapshot>, EngineError> {
+        Ok(self.raw_report(ReportScope::One(id)).await?.set_aside)
+    }
+
+    /// The window of a served volume, oldest first.
+    pub(super) async fn recovery_points(&self, id: VolumeId) -> Result<Vec<RecoveryPoint>, EngineError> {
+        Ok(self.ask(|reply| Request::RecoveryPoints(id, None, reply)).await?.0)
+    }
+
+    /// The pool's capacity, and the space that is neither used nor reserved. `None` while that is unknown.
+    pub(super) async fn headroom(&self) -> Result<Option<Headroom>, EngineError> {
+        Ok(self.ask(|reply| Request::Room(RoomQuery::default(), reply)).await?.headroom)
     }
 
     /// The current outlook, unless the data plane hangs.
-    pub(super) async fn outlook_in_time(&self) -> Option<PoolOutlook> {
+    pub(super) async fn outlook_in_time(&self) -> Option<Arc<PoolOutlook>> {
         let asked = tokio::time::timeout(REPORT_TIMEOUT, self.ask_outlook()).await;
         asked.ok().and_then(Result::ok)
     }
 
-    /// The scrub as of the last report.
-    pub(super) fn last_scrub(&self) -> ScrubProgress {
-        self.pool.lock().scrub.clone()
+    /// What is known while the data plane is not asked, or does not answer.
+    pub(super) fn last_report(&self) -> EngineReport {
+        let (pool, outlook) = self.pool.lock().clone();
+        EngineReport { is_silent: true, pool, outlook, ..EngineReport::default() }
     }
 
-    /// Starts the resync that repairs this node's map of a volume. Returns whether it did.
-    pub(crate) async fn repair_map(&self, volume: VolumeId) -> bool {
-        self.ask(|reply| Request::RepairMap(volume, reply)).await.unwrap_or(false)
+    /// The scrub as of the last report.
+    pub(super) fn last_scrub(&self) -> ScrubProgress {
+        self.pool.lock().0.scrub.clone()
     }
 
     /// The outlook that came with the last report.
     pub fn outlook(&self) -> Arc<PoolOutlook> {
-        self.outlook.lock().clone()
+        self.pool.lock().1.clone()
     }
 
     /// Whether the pool is offline, other than on an administrator's request.
     pub async fn has_pool_failed(&self) -> bool {
-        self.ask(Request::FreeSpace).await.is_ok_and(|room| room.is_none())
-            && self.report().await.is_ok_and(|report| report.pool.offline)
-            && self.ask_outlook().await.is_ok_and(|outlook| !outlook.is_stopped_on_request)
+        let report = self.raw_report(ReportScope::None).await;
+        report.is_ok_and(|report| report.pool.offline && !report.outlook.is_stopped_on_request)
     }
 
     /// Records that the shutdown has begun. From then on the data plane does not respond.
@@ -195,10 +228,15 @@ impl DataPlane {
         self.excess_bytes().await > 0
     }
 
+    /// The free space at which copies into a pool of this size wait.
+    pub(super) fn copying_floor(&self, capacity_bytes: u64) -> u64 {
+        copying_floor(&self.core.state(), capacity_bytes, *self.reserved_bytes.lock())
+    }
+
     /// The space that a background copy may take now. Zero if it has to wait.
     pub(super) async fn room_for_copies(&self) -> u64 {
-        let Ok(Some(room)) = self.ask(Request::FreeSpace).await else { return u64::MAX };
-        let floor = copying_floor(&self.core.state(), room.capacity_bytes) + *self.reserved_bytes.lock();
+        let Ok(Some(room)) = self.headroom().await else { return u64::MAX };
+        let floor = self.copying_floor(room.capacity_bytes);
         match room.free_bytes.saturating_sub(floor) {
             0 => u64::from(self.shortage_bytes(floor + 1).await == 0),
             bytes => bytes,
@@ -207,8 +245,8 @@ impl DataPlane {
 
     /// The space to free so that the pool is no longer short of space.
     pub(super) async fn excess_bytes(&self) -> u64 {
-        let Ok(Some(room)) = self.ask(Request::FreeSpace).await else { return 0 };
-        let least_free = shedding_floor(&self.core.state(), room.capacity_bytes);
+        let Ok(Some(room)) = self.headroom().await else { return 0 };
+        let least_free = floor(&self.core.state(), room.capacity_bytes, 0);
         if room.free_bytes > least_free { 0 } else { self.shortage_bytes(least_free + 1).await }
     }
 
@@ -229,24 +267,25 @@ impl DataPlane {
 
     /// By how much the counts of used space may be too high. `None` until a recount, which this starts, has ended.
     pub(super) async fn overcount_bytes(&self) -> Option<u64> {
-        self.ask(Request::Overcount).await.ok().flatten()
+        self.ask(|reply| Request::Recount(false, reply)).await.ok().flatten()
     }
 
     /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.
     pub(super) async fn shortage_bytes(&self, free_bytes: u64) -> u64 {
-        self.ask(|reply| Request::Shortage(free_bytes, reply)).await.unwrap_or(0)
+        let query = RoomQuery { wanted_bytes: free_bytes, relieved: None };
+        self.ask(|reply| Request::Room(query, reply)).await.map_or(0, |room| room.shortage_bytes)
     }
 
     /// Starts to compress if that could free `bytes`. Returns whether either node is compressing to free space.
     pub async fn free_by_compression(&self, bytes: u64) -> bool {
-        let Ok(Some(room)) = self.ask(Request::FreeSpace).await else { return false };
+        let Ok(Some(room)) = self.headroom().await else { return false };
         self.shortage_bytes(room.free_bytes + bytes).await == 0
             || self.ask_outlook().await.is_ok_and(|outlook| outlook.is_freeing_space)
     }
 
     /// Has the pool recount its space. A failure is only logged.
     pub async fn recount_space(&self) {
-        if let Err(error) = self.ask(Request::Recount).await {
+        if let Err(error) = self.ask(|reply| Request::Recount(true, reply)).await {
             tracing::debug!(%error, "cannot recount the pool's space");
         }
     }
@@ -257,10 +296,7 @@ impl DataPlane {
         match tokio::time::timeout(REPORT_TIMEOUT, self.report()).await {
             Ok(Ok(report)) => Ok(report),
             Ok(Err(refusal)) if !self.is_stopping() => Err(refusal),
-            _ => {
-                let pool = self.pool.lock().clone();
-                Ok(Box::new(EngineReport { is_silent: true, pool, ..EngineReport::default() }))
-            }
+            _ => Ok(self.last_report().into()),
         }
     }
 

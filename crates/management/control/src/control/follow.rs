@@ -1,8 +1,5 @@
-//! Keeps a node in line with the control state, so that a commit takes effect here even if it was made on the other node, or
-//! its caller has left.
-//!
-//! Guarantees: every volume whose primary is this node is opened as soon as there is a quorum to begin its epoch;
-//! access rules and deletions take effect. A failure is retried, and reported only once.
+//! Passes each control state to the data plane, so that a commit takes effect here even if it was made on the other node, or its
+//! caller has left. Reports what the states say of members and failovers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,12 +30,10 @@ impl Control {
     pub async fn follow(self: Arc<Self>, mut portals: OwnPortals) {
         let Some(quorum) = self.core.quorum().cloned() else {
             loop {
-                let (changed, change_lock) = (self.core.changed(), self.core.change_lock().await);
-                // A failed step is retried on the next pass.
+                let changed = self.core.changed();
+                // This fails only during a shutdown.
                 let _ = self.data_plane.catch_up().await;
-                let is_done = self.volumes.purge().await.is_ok() & self.volumes.open_local_volumes().await;
-                drop(change_lock);
-                if is_done { changed.await } else { tokio::time::sleep(RETRY).await }
+                changed.await;
             }
         };
         let mut states = quorum.watch();
@@ -66,18 +61,12 @@ impl Control {
         if done.generation.replace(generation).is_some_and(|before| before < generation) {
             self.core.events.log_info("ca-rotation-finished", message!("rotation-finished"), &[]);
         }
-        let _change_lock = self.core.change_lock().await;
-        // A failed step is retried on the next pass.
+        // This fails only during a shutdown.
         let _ = self.data_plane.catch_up().await;
-        if !quorum.status().view.has_majority() {
-            return;
+        if quorum.status().view.has_majority() {
+            let _change_lock = self.core.change_lock().await;
+            self.secrets.seal_secrets().await;
         }
-        self.secrets.seal_secrets().await;
-        if self.inventory.reconcile().await.is_err() {
-            return;
-        }
-        let _ = self.volumes.purge().await;
-        self.volumes.open_local_volumes().await;
     }
 
     /// Waits until the cluster has accepted this node. Refuses if the control state belongs to another cluster.

@@ -2,7 +2,6 @@
 //!
 //! Left to others: which copy of a volume is chosen ([`gemel_cluster::state::recovery`]).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Refusal;
@@ -12,74 +11,41 @@ use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::VolumeKind;
-use gemel_cluster::state::recovery::{Inventory, StoredVolume, VolumeLabel};
-use gemel_cluster::state::volume::{MAX_VOLUME_BYTES, Redundancy, VolumeRecord};
+use gemel_cluster::state::recovery::Inventory;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
-use gemel_model::conditions::troubles::{Trouble, volumes_found};
-use gemel_node::engine::Request;
-use gemel_plan::volumes::adoption::name_of;
+use gemel_model::conditions::found::{FoundVolume, replaced_volume, volumes_found};
+use gemel_node::control_requests::StoredSettings;
 
 /// What this node's pool held when it was compared with the control state.
 pub struct PoolInventory {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
-    found: Mutex<FoundVolumes>,
+    /// The volumes that had no record then. `None` before the first report.
+    found: Mutex<Option<Vec<FoundVolume>>>,
 }
-
-/// Volumes in the pool that had no record when the pool was reported. `None` before the first report.
-pub(super) type FoundVolumes = Option<BTreeMap<VolumeId, StoredVolume>>;
 
 impl PoolInventory {
     pub(super) fn new(core: &Arc<Core>, data_plane: &Arc<DataPlane>) -> Self {
         Self { core: core.clone(), data_plane: data_plane.clone(), found: Mutex::default() }
     }
 
-    /// Reports the pool to the cluster, if it has not been reported since startup or a volume in recovery is waiting
-    /// for it.
-    pub async fn reconcile(&self) -> Result<(), Refusal> {
-        let is_first = self.found.lock().is_none();
-        let is_due = self.core.look(|state| {
-            let is_awaited = state
-                .volumes_of(VolumeKind::InRecovery)
-                .any(|record| record.awaits_report_of(&self.core.node));
-            state.takes_pool_reports() && (is_first || is_awaited)
-        });
-        if is_due {
-            let mut inventory = self.data_plane.ask(Request::Inventory).await?;
-            self.measure_unlabelled(&mut inventory).await;
-            self.report_pool(inventory).await?;
-            let labels = self.core.look(|state| {
-                // A copy that is yet to be reported must not take the record's size.
-                let reported = state.volumes().filter(|record| !record.awaits_report_of(&self.core.node));
-                reported.map(|record| (record.id, state.label(record))).collect()
-            });
-            self.data_plane.ask(|reply| Request::SetLabels(labels, reply)).await?;
-            self.list_compressed().await?;
+    /// Waits until the pool has been reported since startup, and for each volume in recovery.
+    pub(super) async fn until_reported(&self) -> Result<(), Refusal> {
+        let state = self.core.state();
+        let is_awaited =
+            state.volumes_of(VolumeKind::InRecovery).any(|record| record.awaits_report_of(&self.core.node));
+        if state.takes_pool_reports() && (is_awaited || !self.has_reported_pool()) {
+            self.data_plane.reconcile().await?;
         }
-        // A volume that is deleted later must not look like a found one.
-        self.core.look(|state| {
-            self.found.lock().iter_mut().for_each(|found| found.retain(|id, _| !state.knows_volume(*id)))
-        });
         Ok(())
-    }
-
-    /// Gives each copy without a label the size of its data, so that a recovery hides none of that.
-    async fn measure_unlabelled(&self, inventory: &mut Inventory) {
-        for (id, stored) in inventory.volumes.iter_mut().filter(|(_, stored)| stored.label.is_none()) {
-            let data_end = self.data_plane.ask(|reply| Request::DataEnd(*id, reply)).await;
-            // One damaged map must not keep all other volumes offline.
-            stored.copy.size_bytes = data_end.unwrap_or_else(|error| {
-                tracing::warn!(volume = id.0, %error, "cannot find the end of the volume's data; a recovery gives it the largest size");
-                MAX_VOLUME_BYTES
-            });
-        }
     }
 
     /// Lists the volumes that have compressed blocks as turned off, if older records do not know of those. Their copies would
     /// not fit otherwise.
-    async fn list_compressed(&self) -> Result<(), Refusal> {
-        for id in self.data_plane.ask_outlook().await?.saved_bytes.into_keys() {
+    async fn list_compressed(&self, compressed: impl Iterator<Item = VolumeId>) {
+        for id in compressed {
             let state = self.core.state();
             let record = state.volume_by_id(id).filter(|record| !record.is_deleted());
             let Some(record) = record.filter(|_| !state.compressed_volumes().contains_key(&id)) else {
@@ -91,14 +57,17 @@ impl PoolInventory {
                 tracing::warn!(volume = %record.name, %error, "cannot record that the volume has compressed data");
             }
         }
-        Ok(())
     }
 
     pub(super) fn has_reported_pool(&self) -> bool {
         self.found.lock().is_some()
     }
 
-    pub(super) async fn report_pool(&self, mut inventory: Inventory) -> Result<(), Refusal> {
+    pub(super) async fn report_pool(
+        &self,
+        mut inventory: Inventory,
+        settings: StoredSettings,
+    ) -> Result<(), Refusal> {
         let is_first = self.found.lock().is_none();
         inventory.is_rolled_back &= is_first;
         if is_first {
@@ -124,12 +93,22 @@ impl PoolInventory {
                 break;
             }
         }
+        self.list_compressed(
+            settings.iter().filter(|(_, (_, is_compressed))| *is_compressed).map(|(id, _)| *id),
+        )
+        .await;
         if is_first {
-            self.core.look(|state| inventory.volumes.retain(|id, _| !state.knows_volume(*id)));
-            *self.found.lock() = Some(inventory.volumes);
-            if let Some(Trouble::VolumesFound { names, .. }) = self.core.look(|state| self.trouble(state)) {
-                self.core.events.log_warning("volumes-found", volumes_found(&self.core.node, &names), &[]);
+            let state = self.core.state();
+            let unknown = inventory.volumes.into_iter().filter(|(id, _)| !state.knows_volume(*id));
+            let found = Vec::from_iter(unknown.map(|(id, stored)| FoundVolume {
+                id,
+                stored,
+                settings: settings.get(&id).cloned().unwrap_or_default().0,
+            }));
+            if !found.is_empty() {
+                self.core.events.log_warning("volumes-found", volumes_found(&self.core.node, &found), &[]);
             }
+            *self.found.lock() = Some(found);
         }
         Ok(())
     }
@@ -159,7 +138,7 @@ impl PoolInventory {
         for (id, stored) in &inventory.volumes {
             let names = self.core.look(|state| {
                 let label = stored.label.as_ref().filter(|_| !state.knows_volume(*id))?;
-                let own = replaced_by(state, label).filter(|record| record.recovery.is_some())?;
+                let own = replaced_volume(state, label).filter(|record| record.recovery.is_some())?;
                 Some((own.name.clone(), replaced_name(own)?))
             });
             let Some((name, new_name)) = names else { continue };
@@ -177,25 +156,12 @@ impl PoolInventory {
     }
 
     /// The volumes in the pool that have no record.
-    pub(super) fn trouble(&self, state: &ControlState) -> Option<Trouble> {
-        let found = self.unadopted(state);
-        let labels = found.iter().filter_map(|(_, stored)| stored.label.as_ref());
-        let replacing = labels.filter(|label| replaced_by(state, label).is_some());
-        (!found.is_empty()).then(|| Trouble::VolumesFound {
-            names: found.iter().map(|(id, stored)| name_of(*id, stored)).collect(),
-            replacing: replacing.map(|label| label.name.to_string()).collect(),
-        })
+    pub(super) fn unadopted(&self, state: &ControlState) -> Vec<FoundVolume> {
+        let mut found = self.found.lock();
+        // For good, because a volume that is deleted later must not look like a found one.
+        found.iter_mut().for_each(|found| found.retain(|volume| !state.knows_volume(volume.id)));
+        found.clone().unwrap_or_default()
     }
-
-    pub(super) fn unadopted(&self, state: &ControlState) -> Vec<(VolumeId, StoredVolume)> {
-        let found = self.found.lock().clone().unwrap_or_default();
-        found.into_iter().filter(|(id, _)| !state.knows_volume(*id)).collect()
-    }
-}
-
-/// The older volume that has the name in this label.
-fn replaced_by<'a>(state: &'a ControlState, label: &VolumeLabel) -> Option<&'a VolumeRecord> {
-    state.volume(&label.name).filter(|record| record.created_unix_ms < label.created_unix_ms)
 }
 
 /// `NAME.replaced-NUMBER`, with a long name shortened to fit.

@@ -176,9 +176,6 @@ impl Control {
             &commits,
             activities.clone(),
         ));
-        if core.quorum().is_none() {
-            volumes.open_with_pool();
-        }
         let groups = Arc::new(Groups {
             core: core.clone(),
             data_plane: data_plane.clone(),

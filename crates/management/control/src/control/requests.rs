@@ -15,9 +15,9 @@ impl Control {
         let text = |refusal: Refusal| refusal.to_message();
         // A failed send means that the requester has been closed.
         match request {
-            ControlRequest::PoolOpened(inventory, reply) => {
-                let reported = self.inventory.report_pool(inventory).await.map_err(text);
-                let _ = reply.send(reported.map(|()| self.volumes.open_with_pool()));
+            ControlRequest::ReportPool(inventory, settings, reply) => {
+                let reported = self.inventory.report_pool(inventory, settings).await.map_err(text);
+                let _ = reply.send(reported.map(|()| self.core.state()));
             }
             ControlRequest::BeginEpochs(volumes, reply) => {
                 let _ = reply.send(self.begin_epochs(volumes).await.map_err(text));
@@ -26,10 +26,12 @@ impl Control {
                 let saved = self.save_reservations(volume, epoch, registration_count, encoded).await;
                 let _ = reply.send(saved.map_err(text));
             }
-            ControlRequest::VolumePurged(volume, reply) => {
-                let command = Command::VolumePurged { volume, node: self.core.node.clone() };
-                let purged = self.core.apply(vec![command]).await;
-                let _ = reply.send(purged.map(drop).map_err(text));
+            ControlRequest::VolumesFreed(volumes, reply) => {
+                // An adopted volume is forgotten as a found one before its last trace goes.
+                self.inventory.unadopted(&self.core.state());
+                let command = |volume| Command::VolumePurged { volume, node: self.core.node.clone() };
+                let freed = self.core.apply_together(volumes.into_iter().map(command).collect()).await;
+                let _ = reply.send(freed.map(|_| self.core.state()).map_err(text));
             }
         }
     }

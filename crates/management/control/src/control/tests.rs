@@ -11,15 +11,14 @@ use super::*;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::PolicyName;
 use gemel_cluster::state::policy::{DAY_SECONDS, PolicyCommand, PolicyRules, PolicySchedule};
-use gemel_cluster::state::recovery::{Inventory, StoredCopy, StoredVolume, VolumeLabel};
+use gemel_cluster::state::recovery::Inventory;
 use gemel_cluster::state::schedule::SnapshotSchedule;
-use gemel_cluster::state::volume::{MAX_VOLUME_BYTES, Redundancy, SectorSize};
+use gemel_cluster::state::volume::{Redundancy, SectorSize};
 use gemel_cluster::state::{ClusterUuid, Command};
 use gemel_node::engine::{
-    DiskReport, DiskState, EngineError, EngineReport, ExpansionPlan, PoolReport, Request, VolumeSnapshot,
+    DiskReport, DiskState, EngineReport, ExpansionPlan, PoolReport, Request, VolumeSnapshot,
 };
 use gemel_node::event_log::{self, EventWriter};
-use gemel_node::internal_requests::PoolOutlook;
 use gemel_plan::{Plan, Planner};
 use gemel_rpc::management::{self as messages, Health, VolumeState};
 use gemel_store_api::pool::TierPolicy;
@@ -41,11 +40,8 @@ fn node(place: &Path) -> (Control, Receiver<Request>, EventWriter, Runtime) {
 /// Answers one request for a report, of a pool with this disk.
 async fn answer_once(requests: &mut Receiver<Request>, disk: DiskReport) {
     let pool = PoolReport { disks: vec![disk], ..PoolReport::default() };
-    if let Some(Request::Report(reply)) = requests.recv().await {
+    if let Some(Request::Report(_, reply)) = requests.recv().await {
         reply.send(Ok(Box::new(EngineReport { pool, ..EngineReport::default() }))).unwrap();
-    }
-    if let Some(Request::Outlook(reply)) = requests.recv().await {
-        reply.send(Ok(PoolOutlook::default())).unwrap();
     }
 }
 
@@ -67,7 +63,7 @@ fn a_device_of_unknown_health_raises_a_notice_and_a_file_does_not() {
     let (control, _requests, _writer, _runtime) = node(place.path());
     let notice_for = |health| {
         control.disks.set_disk_health([("/dev/x".to_owned(), health)].into());
-        assert!(control.monitor.status_by(&EngineReport::default()).attention.is_empty());
+        assert!(control.monitor.status_by(Arc::default()).attention.is_empty());
         control.monitor.notices().into_iter().find(|notice| notice.kind == Kind::DiskHealthUnknown.name())
     };
     let notice = notice_for(Unknown("no SMART".into())).unwrap();
@@ -163,22 +159,14 @@ fn on_a_node(test: impl AsyncFnOnce(&Control)) -> Vec<TierPolicy> {
     let place = tempfile::tempdir().unwrap();
     let (control, mut requests, _writer, runtime) = node(place.path());
     let mut policies = Vec::new();
+    runtime.block_on(control.inventory.report_pool(empty_pool(), Default::default())).unwrap();
     let data_plane = async {
         while let Some(request) = requests.recv().await {
             match request {
-                Request::Report(reply) | Request::ReportVolume(_, reply) => {
-                    drop(reply.send(Ok(Box::default())))
-                }
-                Request::Outlook(reply) => drop(reply.send(Ok(Default::default()))),
-                Request::Inventory(reply) => drop(reply.send(Ok(empty_pool()))),
-                Request::SetLabels(_, reply) => drop(reply.send(Ok(()))),
-                Request::OpenVolume(spec, reply) => {
-                    policies.push(spec.tier);
-                    drop(reply.send(Ok(())));
-                }
-                Request::Follow(state, _, reply) | Request::CatchUp(state, _, reply) => {
-                    policies.extend(state.volumes().map(|record| record.tier));
-                    drop(reply.send(Ok(())));
+                Request::Report(_, reply) => drop(reply.send(Ok(Box::default()))),
+                Request::Follow(following, reply) => {
+                    policies.extend(following.state.volumes().map(|record| record.tier));
+                    drop(reply.send(Ok(Default::default())));
                 }
                 Request::ExpandPool(.., reply) => {
                     let plan = ExpansionPlan {
@@ -247,35 +235,6 @@ fn a_node_joins_no_group_whose_leader_knows_another_epoch() {
 }
 
 #[test]
-fn volumes_are_opened_and_freed_although_their_callers_have_left() {
-    let place = tempfile::tempdir().unwrap();
-    let (control, mut requests, _writer, runtime) = node(place.path());
-    let create =
-        messages::CreateVolumeRequest { name: "data".to_owned(), size_bytes: 1 << 30, ..Default::default() };
-    let delete = Command::DeleteVolume { name: "data".parse().unwrap(), force: true, deleted_unix_ms: 2 };
-    runtime.block_on(control.core.apply(vec![create_data(), delete])).unwrap();
-    runtime.block_on(control.commits.carry_out(|plan| create.plan(plan))).unwrap();
-    let data_plane = async {
-        let mut freed = None;
-        loop {
-            match requests.recv().await.unwrap() {
-                Request::CatchUp(.., reply) => drop(reply.send(Ok(()))),
-                Request::DeleteVolume(id, reply) => freed = reply.send(Ok(())).ok().map(|()| id),
-                Request::OpenVolume(spec, _) => break (freed, spec.id),
-                _ => {}
-            }
-        }
-    };
-    let portals = OwnPortals::new(&control.config);
-    runtime.block_on(async {
-        tokio::select! {
-            ids = data_plane => assert_eq!(ids, (Some(VolumeId(1)), VolumeId(2))),
-            () = Arc::new(control).follow(portals) => panic!("it no longer follows"),
-        }
-    });
-}
-
-#[test]
 fn a_plan_is_made_again_if_the_configuration_has_changed_meanwhile() {
     on_a_node(async |control| {
         let is_overtaken = std::sync::atomic::AtomicBool::new(false);
@@ -292,49 +251,6 @@ fn a_plan_is_made_again_if_the_configuration_has_changed_meanwhile() {
         let names = Vec::from_iter(control.core.state().volumes().map(|record| record.name.to_string()));
         assert_eq!(names, ["data", "after-1"]);
     });
-}
-
-/// The other node may have adopted it, from an older copy with less data.
-#[test]
-fn a_copy_without_a_label_is_recovered_with_all_of_its_data() {
-    assert_eq!(recovered_size(Some(1 << 30)), 1 << 30);
-    assert_eq!(recovered_size(None), MAX_VOLUME_BYTES, "its map is unreadable");
-}
-
-fn recovered_size(data_end: Option<u64>) -> u64 {
-    let place = tempfile::tempdir().unwrap();
-    let (control, mut requests, _writer, runtime) = node(place.path());
-    let volume = VolumeId(2);
-    runtime.block_on(control.core.apply(vec![create_data()])).unwrap();
-    let label = control.core.look(|state| state.label(state.volume_by_id(VolumeId(1)).unwrap()));
-    let label = VolumeLabel { name: "old".parse().unwrap(), ..label };
-    let adopt = Command::AdoptVolume { volume, label, primary: "a".parse().unwrap() };
-    runtime.block_on(control.core.apply(vec![adopt])).unwrap();
-    let stored = StoredVolume { label: None, is_replica: false, copy: StoredCopy::default() };
-    let volumes = [(volume, stored)].into();
-    let inventory = Inventory { last_volume_id: 2, volumes, ..empty_pool() };
-    let data_plane = async {
-        while let Some(request) = requests.recv().await {
-            match request {
-                Request::Inventory(reply) => drop(reply.send(Ok(inventory.clone()))),
-                Request::DataEnd(_, reply) => drop(
-                    reply.send(data_end.ok_or(EngineError::Failed(gemel_message::Message::plain("damaged")))),
-                ),
-                Request::SetLabels(_, reply) => drop(reply.send(Ok(()))),
-                Request::Outlook(reply) => drop(reply.send(Ok(PoolOutlook::default()))),
-                _ => {}
-            }
-        }
-    };
-    runtime.block_on(async {
-        tokio::select! {
-            reported = control.inventory.reconcile() => reported.unwrap(),
-            () = data_plane => panic!("the request queue was closed"),
-        }
-    });
-    let record = control.core.state().volume_by_id(volume).unwrap().clone();
-    assert_eq!(record.recovery, None);
-    record.size_bytes
 }
 
 #[test]
@@ -372,7 +288,9 @@ fn the_surplus_snapshots_of_a_policy_expire_although_none_can_be_taken() {
     let data_plane = async {
         while let Some(request) = requests.recv().await {
             match request {
-                Request::ListSnapshots(_, reply) => drop(reply.send(Ok(stored.clone()))),
+                Request::ListSnapshots(.., reply) => {
+                    drop(reply.send(Ok(stored.iter().map(|snapshot| (snapshot.clone(), None)).collect())))
+                }
                 Request::TakeSnapshots(.., reply) => drop(reply.send(Err(SnapshotError::TimedOut.into()))),
                 Request::DropSnapshot(_, version, _, reply) => {
                     stored.retain(|snapshot| snapshot.version != version);
@@ -383,7 +301,7 @@ fn the_surplus_snapshots_of_a_policy_expire_although_none_can_be_taken() {
         }
     };
     let has_failed = async {
-        while control.policies.troubles(&control.core.state()).is_empty() {
+        while control.policies.errors(&control.core.state()).is_empty() {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     };

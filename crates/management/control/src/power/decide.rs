@@ -1,29 +1,7 @@
 //! Decides what a node does in a power failure, from the state of its own UPS and of the other room's. Pure.
 
+use gemel_node::upsd::Supply;
 use std::time::Duration;
-
-use gemel_node::upsd::Reading;
-
-/// The state of a room's power supply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Supply {
-    /// On mains power.
-    Online,
-    OnBattery,
-    /// The battery is low.
-    Low,
-    /// The UPS does not report its state.
-    Unknown,
-}
-
-/// Thresholds at which a battery counts as low, even if the UPS does not report that yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// Battery charge.
-    pub charge_percent: u32,
-    /// Remaining runtime.
-    pub runtime_seconds: u64,
-}
 
 /// The other room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,50 +49,6 @@ impl Other {
     }
 }
 
-impl Supply {
-    /// Classifies a UPS reading.
-    pub fn of(reading: Reading, limits: Limits) -> Self {
-        let is_at_most =
-            |value: Option<u64>, limit: u64| limit > 0 && value.is_some_and(|value| value <= limit);
-        let is_empty = is_at_most(reading.charge_percent.map(u64::from), limits.charge_percent.into())
-            || is_at_most(reading.runtime_seconds, limits.runtime_seconds);
-        match reading {
-            Reading { is_forced: true, .. } => Self::Low,
-            Reading { is_on_battery: true, is_low, .. } if is_low || is_empty => Self::Low,
-            Reading { is_on_battery: true, .. } => Self::OnBattery,
-            Reading { is_on_line: true, .. } => Self::Online,
-            _ => Self::Unknown,
-        }
-    }
-
-    /// The state to assume if the UPS last reported `self` and has not responded since. A battery that cannot be
-    /// monitored counts as low.
-    #[must_use]
-    pub(crate) fn after_silence(self, silent_for: Duration) -> Self {
-        match self {
-            Self::OnBattery if silent_for < SILENCE_ON_BATTERY => Self::OnBattery,
-            Self::OnBattery | Self::Low => Self::Low,
-            Self::Online | Self::Unknown => Self::Unknown,
-        }
-    }
-
-    /// The state's name in the API.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Online => "online",
-            Self::OnBattery => "on-battery",
-            Self::Low => "low",
-            Self::Unknown => "unknown",
-        }
-    }
-
-    /// Parses a state's name.
-    pub fn named(name: &str) -> Self {
-        let all = [Self::Online, Self::OnBattery, Self::Low];
-        all.into_iter().find(|supply| supply.name() == name).unwrap_or(Self::Unknown)
-    }
-}
-
 /// The action when this room has been in the state `own` for `since`, and the other room is in the state `other`. If
 /// both batteries are low, the first node shuts down both; the second node does so if the first does not.
 pub fn decide(own: Supply, since: Duration, other: Other, is_first: bool) -> Step {
@@ -139,8 +73,6 @@ pub(crate) fn strands_hosts(volumes: &[Mirrored]) -> bool {
 
 /// A low battery must be confirmed by a second poll.
 const LOW_CONFIRMATION: Duration = Duration::from_secs(1);
-/// Matches `DEADTIME` of NUT's upsmon.
-const SILENCE_ON_BATTERY: Duration = Duration::from_secs(15);
 /// A node that has just restarted is in sync by then. The rest of the battery is for shutting down the hosts.
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the second node waits for the first one.
@@ -149,6 +81,7 @@ const FIRST_NODE_TIMEOUT: Duration = Duration::from_secs(30);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use gemel_node::upsd::{Limits, Reading, SILENCE_ON_BATTERY};
 
     const LIMITS: Limits = Limits { charge_percent: 20, runtime_seconds: 0 };
 

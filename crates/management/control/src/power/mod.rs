@@ -13,19 +13,19 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::decide::{Limits, Mirrored, Other, Step, Supply, decide, strands_hosts};
+use self::decide::{Mirrored, Other, Step, decide, strands_hosts};
 use super::cluster_stop;
 use super::control::Control;
 use gemel_cluster::state::volume::Redundancy;
 use gemel_message::{Message, ToMessage, message};
+use gemel_model::conditions::power::PowerReport;
 use gemel_node::config::ups::UpsConfig;
 use gemel_node::event_log::EventReporter;
 use gemel_node::peer_clients::{PeerClients, forwarded};
-use gemel_node::upsd::{Reading, UpsdError};
+use gemel_node::upsd::{Limits, Reading, Supply, UpsdError};
 use gemel_plan::{Caller, Planner};
 use gemel_rpc::management::ShutdownClusterRequest;
 use gemel_rpc::management::{self as messages, GetStatusRequest, ShutdownNodeRequest};
-use gemel_rpc::time::show_duration;
 use gemel_service::notify;
 
 /// The low-battery thresholds. If a host shutdown command is configured, the runtime threshold is raised to leave time
@@ -41,89 +41,6 @@ fn limits(config: &UpsConfig) -> Limits {
 
 fn poll_interval(config: &UpsConfig) -> Duration {
     Duration::from_secs(config.poll_s.get())
-}
-
-/// The last known power state of this node's room.
-#[derive(Clone, Debug)]
-pub struct PowerReport {
-    ups: String,
-    supply: Supply,
-    reading: Reading,
-    /// Why the state is unknown.
-    trouble: Message,
-    is_silent_for_long: bool,
-}
-
-impl PowerReport {
-    /// The report in its API form.
-    pub fn message(&self) -> messages::Power {
-        messages::Power {
-            ups: self.ups.clone(),
-            state: self.supply.name().to_owned(),
-            charge_percent: self.reading.charge_percent,
-            runtime_seconds: self.reading.runtime_seconds,
-            trouble: self.trouble.to_string(),
-        }
-    }
-
-    /// The active power alert of `node`, if any.
-    pub(crate) fn matter(&self, node: &str) -> Option<PowerAlert> {
-        match self.supply {
-            Supply::OnBattery => Some(PowerAlert {
-                is_silence: false,
-                is_error: false,
-                message: self.on_battery(node),
-                action: message!("power-on-battery-action"),
-            }),
-            Supply::Low => Some(PowerAlert {
-                is_silence: false,
-                is_error: true,
-                message: self.battery_low(node),
-                action: message!("no-action-battery-low"),
-            }),
-            Supply::Unknown if self.is_silent_for_long => Some(PowerAlert {
-                is_silence: true,
-                is_error: false,
-                message: message!("power-state-unknown", node, reason = self.trouble),
-                action: message!("power-state-unknown-action", ups = self.ups, node),
-            }),
-            _ => None,
-        }
-    }
-
-    fn on_battery(&self, node: &str) -> Message {
-        match self.battery() {
-            Some(battery) => message!("power-on-battery-detail", node, battery),
-            None => message!("power-on-battery", node),
-        }
-    }
-
-    fn battery_low(&self, node: &str) -> Message {
-        match self.battery() {
-            Some(battery) => message!("power-battery-low-detail", node, battery),
-            None => message!("power-battery-low", node),
-        }
-    }
-
-    /// The battery's charge and remaining runtime, if the UPS reports either.
-    fn battery(&self) -> Option<Message> {
-        let charge = self.reading.charge_percent.map(|percent| message!("power-battery-charge", percent));
-        let runtime = self.reading.runtime_seconds.map(show_duration);
-        let runtime = runtime.map(|time| message!("power-battery-runtime", time));
-        Some(Message::list(charge.into_iter().chain(runtime))).filter(|battery| !battery.is_empty())
-    }
-}
-
-/// An active alert about a room's power.
-pub struct PowerAlert {
-    /// The UPS is not reporting its state.
-    pub is_silence: bool,
-    /// Whether service or redundancy is about to be lost.
-    pub is_error: bool,
-    /// A description of the problem.
-    pub message: Message,
-    /// What to do.
-    pub action: Message,
 }
 
 /// Monitors a UPS and acts on its state.

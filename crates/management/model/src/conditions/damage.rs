@@ -7,33 +7,33 @@ use gemel_jobs::damage::{AffectedData, VolumeDamage};
 use gemel_message::{Message, message};
 use gemel_rpc::management::{Attention, Severity};
 
-use super::NodeView;
 use crate::attention::Kind;
+use crate::facts::Facts;
 
-impl NodeView<'_> {
+impl Facts {
     /// One alert for all that this node cannot read, and one for all that differs.
     pub(super) fn damage_alerts(&self) -> Vec<Attention> {
         self.unreadable_data().into_iter().chain(self.differing_data()).collect()
     }
 
     fn unreadable_data(&self) -> Option<Attention> {
-        let damage = self.outlook.damage.iter();
+        let damage = self.own.report.outlook.damage.iter();
         let all = Vec::from_iter(
             damage.filter_map(|damage| Some((self.state.volume_by_id(damage.volume)?, damage))),
         );
         let volume = &all.first()?.0.name;
         let (severity, action) =
-            match all.iter().find(|(record, _)| record.in_sync.iter().all(|node| node == self.node)) {
+            match all.iter().find(|(record, _)| record.in_sync.iter().all(|node| node == &self.node)) {
                 Some((record, _)) => {
                     (Severity::Error, message!("action-restore-unreadable", volume = record.name))
                 }
                 None => (Severity::Warning, message!("action-await-repair", volume)),
             };
-        Some(Kind::DataUnrecoverable.item(severity, "", unreadable(self.node, &all), action))
+        Some(Kind::DataUnrecoverable.item(severity, "", unreadable(&self.node, &all), action))
     }
 
     fn differing_data(&self) -> Option<Attention> {
-        let differences = self.observed.differences.iter();
+        let differences = self.own.differences.iter();
         let all = Vec::from_iter(
             differences.filter_map(|(id, data)| Some((self.state.volume_by_id(*id)?.name.as_str(), data))),
         );

@@ -2,20 +2,22 @@
 
 use gemel_cluster::name::NodeName;
 use gemel_message::{Message, message};
+use gemel_node::disk_health::Health;
 use gemel_node::engine::{DiskReport, DiskState, PoolReport};
 use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::time::show_duration;
+use std::time::Duration;
 
-use super::NodeView;
 use crate::attention::Kind;
+use crate::facts::Facts;
 
-impl NodeView<'_> {
+impl Facts {
     pub(super) fn disk_alerts(&self) -> Vec<Attention> {
-        let (node, pool) = (self.node, &self.report.pool);
+        let (node, pool) = (&self.node, &self.own.report.pool);
         let out_of_service = pool.disks.iter().filter_map(|disk| {
             let (severity, message, action) = match replaced_by(pool, disk) {
                 Some(old) => describe_replacement(node, old, disk),
-                None => describe_disk_problem(node, disk, &self.outlook.next_failure)?,
+                None => describe_disk_problem(node, disk, &self.own.report.outlook.next_failure)?,
             };
             let action = if self.is_leaving(disk) {
                 message!("no-action-disk-leaving", node)
@@ -31,16 +33,51 @@ impl NodeView<'_> {
             let message = message!("status-disk-slow", disk = id, path, node, duration);
             Some(Kind::DiskSlow.item(Severity::Warning, id, message, message!("action-check-slow-disk")))
         });
-        out_of_service.chain(slow).chain(self.unencrypted_disks()).collect()
+        let failing = pool.disks.iter().filter_map(|disk| self.failing_disk(disk));
+        let recent = self.own.lost_writes.iter().filter(|(_, (_, age))| *age < LOST_WRITES_TIME);
+        let caches = recent.map(|(node, (message, _))| {
+            Kind::DiskCacheLost.item(
+                Severity::Warning,
+                node,
+                message.clone(),
+                message!("action-check-disk-cache", node),
+            )
+        });
+        let lasting = self
+            .own
+            .lost_spares
+            .iter()
+            .filter(|(_, lasted)| *lasted >= SPARE_GRACE)
+            .flat_map(|(paths, _)| paths);
+        let spares = lasting.filter(|path| self.own.report.outlook.lost_spares.contains(path)).map(|path| {
+            let action = message!("action-replace-failing-spare", path, node);
+            Kind::SpareUnusable.item(
+                Severity::Warning,
+                path,
+                message!("status-spare-lost", path, node),
+                action,
+            )
+        });
+        out_of_service
+            .chain(slow)
+            .chain(self.unencrypted_disks())
+            .chain(spares)
+            .chain(caches)
+            .chain(failing)
+            .collect()
     }
 
-    pub(super) fn failing_disk(&self, id: &str, detail: &Message) -> Option<Attention> {
-        let pool = &self.report.pool;
-        let disk = pool.disks.iter().find(|disk| disk.id == id)?;
+    fn failing_disk(&self, disk: &DiskReport) -> Option<Attention> {
+        let (pool, id) = (&self.own.report.pool, &disk.id);
+        let is_out = matches!(disk.state, DiskState::Failed | DiskState::Missing);
+        let Health::Failing(detail) = self.own.disk_health.get(&disk.path).filter(|_| !is_out)? else {
+            return None;
+        };
         let is_being_replaced = pool.disks.iter().any(|new| {
             new.state == DiskState::Rebuilding && replaced_by(pool, new).is_some_and(|old| old.id == disk.id)
         });
-        let has_spare = disk.state == DiskState::Ok && self.outlook.disks_with_spare.contains(&disk.id);
+        let has_spare =
+            disk.state == DiskState::Ok && self.own.report.outlook.disks_with_spare.contains(&disk.id);
         let spare = pool
             .disks
             .iter()
@@ -54,7 +91,9 @@ impl NodeView<'_> {
                 .unwrap_or_else(|| message!("no-action-disk-leaving", node = self.node)),
             _ if is_being_replaced => message!("no-action-replacement"),
             (_, Some(spare)) => message!("action-replace-disk-with-spare", disk = id, spare = spare.path),
-            _ if self.outlook.needed_disks.contains(&disk.id) => message!("action-keep-needed-disk"),
+            _ if self.own.report.outlook.needed_disks.contains(&disk.id) => {
+                message!("action-keep-needed-disk")
+            }
             _ => message!("action-fail-and-replace-disk", disk = id),
         };
         let message = message!("status-disk-failing", disk = id, path = disk.path, node = self.node, detail);
@@ -62,27 +101,33 @@ impl NodeView<'_> {
     }
 
     /// Only a notice, because a virtual disk never has health data.
-    pub(super) fn unknown_health(&self, paths: &[String], cause: &Message) -> Attention {
-        let (node, disks) = (self.node, paths.join(", "));
-        let message = message!("status-disk-health-unknown", node, disks, cause);
-        Kind::DiskHealthUnknown.item(
+    pub(super) fn unknown_health(&self) -> Option<Attention> {
+        let unknown = self.own.disk_health.iter().filter_map(|(path, health)| match health {
+            Health::Unknown(cause) => Some((path.as_str(), cause)),
+            _ => None,
+        });
+        let (node, (paths, causes)): (_, (Vec<_>, Vec<_>)) = (&self.node, unknown.unzip());
+        let message =
+            message!("status-disk-health-unknown", node, disks = paths.join(", "), cause = causes.first()?);
+        Some(self.own(Kind::DiskHealthUnknown.item(
             Severity::Info,
             node.as_str(),
             message,
             message!("action-enable-disk-health", node),
-        )
+        )))
     }
 
     fn is_leaving(&self, disk: &DiskReport) -> bool {
-        disk.slot.is_some_and(|slot| self.outlook.leaving.contains(&slot))
+        disk.slot.is_some_and(|slot| self.own.report.outlook.leaving.contains(&slot))
     }
 
     fn unencrypted_disks(&self) -> Option<Attention> {
         let is_plain = |disk: &&DiskReport| {
             !disk.is_encrypted && !matches!(disk.state, DiskState::Failed | DiskState::Missing)
         };
-        let plain = Vec::from_iter(self.report.pool.disks.iter().filter(is_plain).map(|disk| &*disk.path));
-        (self.report.pool.is_to_be_encrypted && !plain.is_empty()).then(|| {
+        let plain =
+            Vec::from_iter(self.own.report.pool.disks.iter().filter(is_plain).map(|disk| &*disk.path));
+        (self.own.report.pool.is_to_be_encrypted && !plain.is_empty()).then(|| {
             let message = message!("status-disks-unencrypted", node = self.node, disks = plain.join(", "));
             Kind::DiskNotEncrypted.item(Severity::Info, "", message, message!("action-encrypt-disks"))
         })
@@ -137,3 +182,8 @@ fn describe_disk_problem(
         }
     }
 }
+
+/// Nothing shows when a disk's cache has been repaired.
+const LOST_WRITES_TIME: Duration = Duration::from_hours(24);
+/// A spare is off the list while it is tested, and while it joins the pool.
+const SPARE_GRACE: Duration = Duration::from_secs(3);

@@ -7,18 +7,18 @@ use gemel_peer::health::{BadLink, Fault};
 use gemel_peer::quorum::{PeerStatus, QuorumStatus};
 use gemel_rpc::management::{Attention, Severity};
 
-use super::NodeView;
 use crate::attention::Kind;
+use crate::facts::Facts;
 
-impl NodeView<'_> {
+impl Facts {
     /// Alerts about the quorum and the other members, with the effect of one more failure.
     pub(super) fn member_alerts(&self) -> Vec<Attention> {
-        let Some(QuorumStatus { view, peers }) = self.quorum else { return Vec::new() };
+        let Some(QuorumStatus { view, peers }) = self.own.quorum.as_deref() else { return Vec::new() };
         let own = self.node.as_str();
         let mut items = Vec::new();
         if let Some(reason) = &view.failure {
             let message = message!("status-no-vote", node = own, reason);
-            let log = self.state_dir.join(gemel_peer::quorum::NODE_DIRECTORY);
+            let log = self.own.state_dir.join(gemel_peer::quorum::NODE_DIRECTORY);
             let action = match reason.has_id("raft-log-entries-lost") {
                 true => message!("action-replace-stale-log", directory = log.display(), node = own),
                 false => message!("action-repair-log"),
@@ -75,7 +75,7 @@ impl NodeView<'_> {
 
     /// Whether every member has a vote and can use it, as far as this node knows.
     pub(super) fn do_all_vote(&self) -> bool {
-        let Some(status) = self.quorum else { return true };
+        let Some(status) = self.own.quorum.as_deref() else { return true };
         let votes =
             |peer: &PeerStatus| peer.member.is_some_and(|member| status.view.voters.contains_key(&member));
         status.view.failure.is_none() && status.view.is_voter() && status.peers.iter().all(votes)
@@ -89,7 +89,7 @@ impl NodeView<'_> {
             message!("action-join-member", member)
         } else if peers.len() > 1 && peers.iter().all(is_untrusted) {
             // A member that was left out does not know that there was a rotation.
-            message!("action-rejoin-member", member = member_name(SeatKind::Node, self.node))
+            message!("action-rejoin-member", member = member_name(SeatKind::Node, &self.node))
         } else if is_untrusted(peer) && self.state.authority().generation > 0 {
             message!("action-rejoin-member", member)
         } else {

@@ -6,127 +6,81 @@
 pub mod damage;
 mod disks;
 pub mod escalation;
-pub mod faults;
+pub mod features;
+pub mod found;
+pub mod hosts;
 pub mod members;
 pub mod next_loss;
 pub mod nodes;
 mod pool;
+pub mod power;
 pub mod quotas;
 pub mod replication;
 mod site;
 pub mod third_site;
-pub mod troubles;
 mod upkeep;
 pub mod volumes;
 pub mod work;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::Duration;
 
-use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
-use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_jobs::damage::AffectedData;
-use gemel_message::Message;
-use gemel_node::engine::EngineReport;
-use gemel_node::faults::FaultsBySubject;
-use gemel_node::internal_requests::PoolOutlook;
-use gemel_peer::quorum::QuorumStatus;
-use gemel_replication::{Activities, Failure};
 use gemel_rpc::management::{Attention, Event, Health, PoolState, Severity, VolumeState};
 
 pub use self::disks::replaced_by;
 pub use self::site::{notices_of_site, of_site};
-use self::troubles::Trouble;
-pub use self::upkeep::{ScrubAge, WindowFault, shortened_windows};
+pub use self::upkeep::{ScrubAge, WindowFault, failed_policy, shortest_interval};
 use crate::attention::Kind;
-
-/// What one node knows.
-#[derive(Clone, Copy)]
-pub struct NodeView<'a> {
-    pub state: &'a ControlState,
-    pub node: &'a NodeName,
-    pub now_ms: u64,
-    /// Its data plane's report.
-    pub report: &'a EngineReport,
-    /// What its pool's next read, write or disk failure would meet.
-    pub outlook: &'a PoolOutlook,
-    /// The other members. A single node has none.
-    pub quorum: Option<&'a QuorumStatus>,
-    /// Its state directory.
-    pub state_dir: &'a Path,
-    /// What its services have seen.
-    pub observed: &'a Observations,
-    /// Its event log.
-    pub explain: &'a Explain<'a>,
-}
+use crate::facts::Facts;
 
 /// Finds the events that have led to an alert about these volumes and this node.
 pub type Explain<'a> = dyn Fn(Kind, &[&VolumeRecord], &str) -> Vec<Event> + 'a;
 
-/// What a node's services have seen.
-#[derive(Default)]
-pub struct Observations {
-    /// The time since the node started.
-    pub uptime: Duration,
-    /// Whether it is shutting down.
-    pub is_stopping: bool,
-    /// The age of its last scrub.
-    pub scrub: ScrubAge,
-    /// The windows of its volumes that do not work.
-    pub windows: BTreeMap<VolumeId, WindowFault>,
-    /// The initiators whose CHAP secrets it cannot decrypt, each with the reason.
-    pub unreadable_chap: BTreeMap<String, Message>,
-    /// Whether it needs a migration's source that it cannot read.
-    pub lacks_source: bool,
-    /// The local volumes that it has failed to open.
-    pub unopened: BTreeSet<VolumeId>,
-    /// What would stop with each node.
-    pub stop_warnings: BTreeMap<NodeName, Message>,
-    /// What is configured but cannot work.
-    pub faults: FaultsBySubject,
-    /// What the replicator is doing.
-    pub replication: Activities,
-    /// The sources whose replicas were writable when the remote last answered.
-    pub divergences: BTreeMap<VolumeId, Failure>,
-    /// Where the copies of volumes differ.
-    pub differences: Vec<(VolumeId, AffectedData)>,
-    /// The other node is reachable, and the mirror connection to it stays down.
-    pub is_mirror_down: bool,
-    /// Everything else that is wrong.
-    pub troubles: Vec<Trouble>,
-}
-
-impl NodeView<'_> {
-    /// The alerts that the node knows of.
-    pub fn alerts(&self) -> Vec<Attention> {
-        let own = |alerts: Vec<Attention>| Vec::from_iter(alerts.into_iter().map(|alert| self.own(alert)));
+impl Facts {
+    /// The alerts that this node knows of.
+    pub fn alerts(&self, explain: &Explain<'_>) -> Vec<Attention> {
+        let own = [
+            Vec::from_iter(self.mirror_alert()),
+            self.replication_alerts(),
+            self.quota_alerts(),
+            self.disk_alerts(),
+            self.pool_alerts(),
+            self.upkeep_alerts(),
+            self.damage_alerts(),
+            self.found_volumes(),
+            self.power_alerts(),
+        ];
         let all = [
             self.member_alerts(),
             self.node_alerts(),
-            self.volume_alerts(),
-            own(Vec::from_iter(self.mirror_alert())),
-            own(self.replication_alerts()),
-            own(self.quota_alerts()),
-            own(self.fault_alerts()),
-            own(self.disk_alerts()),
-            own(self.pool_alerts()),
-            own(self.upkeep_alerts()),
-            of_site(self.state, self.now_ms),
-            own(self.damage_alerts()),
-            self.observed.troubles.iter().filter_map(|trouble| self.alert_of(trouble)).collect(),
+            self.volume_alerts(explain),
+            own.into_iter().flatten().map(|alert| self.own(alert)).collect(),
+            of_site(&self.state, self.now_ms),
+            self.host_alerts(),
+            self.alerts_and_notices(),
         ];
         all.into_iter().flatten().filter(|alert| !is_notice(alert)).collect()
     }
 
-    /// Those that are only worth knowing. They need no report of the data plane.
+    /// The conditions that are only worth knowing.
     pub fn notices(&self) -> Vec<Attention> {
-        let own = self.orphan_alerts().into_iter().chain(self.fault_alerts()).map(|notice| self.own(notice));
-        own.chain(self.observed.troubles.iter().filter_map(|trouble| self.alert_of(trouble)))
-            .filter(is_notice)
-            .collect()
+        let own =
+            self.pool_notices().into_iter().chain(self.shortened_windows()).map(|notice| self.own(notice));
+        let orphans = self.orphan_alerts().into_iter().map(|notice| self.own(notice));
+        let graded = orphans.chain(self.alerts_and_notices()).filter(is_notice);
+        notices_of_site(&self.state, self.now_ms).into_iter().chain(own).chain(graded).collect()
+    }
+
+    /// The conditions that may be either.
+    fn alerts_and_notices(&self) -> Vec<Attention> {
+        [
+            self.feature_alerts(),
+            self.job_alerts(),
+            self.difference_alerts(),
+            Vec::from_iter(self.unknown_health()),
+        ]
+        .concat()
     }
 
     /// The health that goes with these alerts. In a pair, the other node serves while this pool is offline.
@@ -149,7 +103,7 @@ impl NodeView<'_> {
     }
 
     fn other_node(&self) -> Option<&NodeName> {
-        self.state.nodes().map(|(name, _)| name).find(|name| *name != self.node)
+        self.state.nodes().map(|(name, _)| name).find(|name| *name != &self.node)
     }
 
     fn reachable_peer(&self) -> Option<&NodeName> {
@@ -157,13 +111,13 @@ impl NodeView<'_> {
     }
 
     fn is_reachable(&self, node: &NodeName) -> bool {
-        let mut peers = self.quorum.iter().flat_map(|quorum| &quorum.peers);
-        node == self.node || peers.any(|peer| peer.name == *node && peer.is_reachable)
+        let mut peers = self.own.quorum.iter().flat_map(|quorum| &quorum.peers);
+        node == &self.node || peers.any(|peer| peer.name == *node && peer.is_reachable)
     }
 
     /// Whether the witness reports that the other node is up.
     fn is_told_of_other_node(&self) -> bool {
-        self.quorum.is_some_and(|quorum| quorum.view.is_told_of_other_node)
+        self.own.quorum.as_deref().is_some_and(|quorum| quorum.view.is_told_of_other_node)
     }
 }
 

@@ -7,8 +7,7 @@ use gemel_cluster::state::volume::Redundancy;
 use gemel_message::{Message, ToMessage, message};
 use gemel_rpc::management::VolumeState;
 
-use super::NodeView;
-use super::troubles::Trouble;
+use crate::facts::Facts;
 
 /// The effect of the next failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,23 +34,22 @@ pub enum NextLoss {
     LastOne(NodeName, NodeName),
 }
 
-impl NodeView<'_> {
+impl Facts {
     /// The effect of the next failure. `None` unless the cluster has two nodes and a witness.
     pub fn next_loss(&self) -> Option<NextLoss> {
-        let witness = self.quorum?.peers.iter().find(|peer| peer.kind == SeatKind::Witness)?;
+        let witness = self.own.quorum.as_deref()?.peers.iter().find(|peer| peer.kind == SeatKind::Witness)?;
         let other = self.other_node()?;
         let mirrored =
             || self.state.volumes_in_use().filter(|record| record.redundancy == Redundancy::Mirrored);
         if mirrored().any(|record| self.volume_state(record) == VolumeState::Offline) {
             return Some(NextLoss::LostInPart);
         }
-        let mut hosts = Vec::from_iter(self.observed.troubles.iter().filter_map(|trouble| match trouble {
-            Trouble::SinglePath { host, .. } => Some(host.clone()),
-            _ => None,
-        }));
-        hosts.extend(self.observed.unreadable_chap.keys().cloned());
+        let mut hosts = Vec::from_iter(self.single_paths().map(|path| path.host.clone()));
+        hosts.extend(self.own.unreadable_chap.keys().cloned());
         let has_local = self.state.volumes_of(VolumeKind::Local).any(|record| !record.is_deleted());
-        let is_on_both = !self.observed.lacks_source && mirrored().all(|record| record.in_sync.len() == 2);
+        let lacks_source =
+            |id| self.nodes.get(&self.node).is_some_and(|own| own.without_source.contains(&id));
+        let is_on_both = mirrored().all(|record| record.in_sync.len() == 2 && !lacks_source(record.id));
         Some(match (self.is_reachable(other), is_on_both, witness.is_reachable) {
             (false, ..) if self.is_told_of_other_node() => NextLoss::NodesApart,
             (true, true, true) if !self.do_all_vote() => NextLoss::VoteMissing,

@@ -12,10 +12,10 @@ use gemel_rpc::management::{Attention, Health, Pool, Severity, Status};
 use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::show_duration;
 
-use super::NodeView;
 use crate::attention::Kind;
+use crate::facts::Facts;
 
-impl NodeView<'_> {
+impl Facts {
     pub(super) fn node_alerts(&self) -> Vec<Attention> {
         let in_maintenance = self.state.nodes().filter(|(_, node)| node.is_in_maintenance);
         self.hung_data_plane()
@@ -24,10 +24,24 @@ impl NodeView<'_> {
             .collect()
     }
 
+    pub(super) fn difference_alerts(&self) -> Vec<Attention> {
+        let settings = self
+            .own
+            .differing_settings
+            .iter()
+            .filter_map(|(key, (message, lasted))| difference_alert(key, message, *lasted));
+        let links = self
+            .own
+            .single_links
+            .iter()
+            .filter_map(|(link, lasted)| remote_alert(link.each_ref().map(String::as_str), *lasted));
+        settings.chain(links).collect()
+    }
+
     /// During shutdown, the data plane is not expected to respond.
     fn hung_data_plane(&self) -> Option<Attention> {
-        (self.report.is_silent && !self.observed.is_stopping).then(|| {
-            let node = self.node;
+        (self.own.report.is_silent && !self.own.is_stopping).then(|| {
+            let node = &self.node;
             let message = match self.reachable_peer() {
                 Some(_) => message!("status-data-service-hung-with-peer", node),
                 None => message!("status-data-service-hung", node),
@@ -40,7 +54,7 @@ impl NodeView<'_> {
     fn maintenance(&self, node: &NodeName) -> Attention {
         let mut mirrored =
             self.state.volumes_in_use().filter(|record| record.redundancy == Redundancy::Mirrored);
-        let message = match self.observed.stop_warnings.get(node).filter(|warning| !warning.is_empty()) {
+        let message = match self.own.stop_warnings.get(node).filter(|warning| !warning.is_empty()) {
             // For example, when the other node is down.
             _ if mirrored.any(|record| record.primary == *node) => {
                 message!("status-maintenance-still-serving", node)
@@ -147,7 +161,7 @@ pub fn differences(
     settings.chain(clock).map(|(key, message)| (key.to_owned(), message)).collect()
 }
 
-pub(super) fn difference_alert(key: &str, message: &Message, lasted: Duration) -> Option<Attention> {
+fn difference_alert(key: &str, message: &Message, lasted: Duration) -> Option<Attention> {
     let action = match key {
         KEY_FILE => message!("action-encrypt-node"),
         CLOCK => message!("action-synchronize-clocks"),
@@ -156,7 +170,7 @@ pub(super) fn difference_alert(key: &str, message: &Message, lasted: Duration) -
     Some(Kind::NodesDiffer.item(severity(key, lasted)?, key, message.clone(), action))
 }
 
-pub(super) fn remote_alert([remote, with, without]: [&str; 3], lasted: Duration) -> Option<Attention> {
+fn remote_alert([remote, with, without]: [&str; 3], lasted: Duration) -> Option<Attention> {
     let (about, action) = (format!("remote/{remote}"), message!("action-connect-remote"));
     let message = message!("status-remote-on-one-node", remote, with, without);
     Some(Kind::NodesDiffer.item(

@@ -10,8 +10,8 @@ use gemel_node::engine::EngineReport;
 use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::size::show as show_size;
 
-use super::NodeView;
 use crate::attention::Kind;
+use crate::facts::Facts;
 
 /// A volume's quota usage, including its snapshots, in bytes before parity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct QuotaUse {
     pub quota_bytes: u64,
 }
 
-impl NodeView<'_> {
+impl Facts {
     /// Alerts for volumes that are near their quota or have reached it.
     pub(super) fn quota_alerts(&self) -> Vec<Attention> {
         let item = |quota: QuotaUse| {
@@ -33,10 +33,10 @@ impl NodeView<'_> {
                 _ => return None,
             };
             let name = &quota.name;
-            let action = raise_quota(self.state, quota.volume, name);
+            let action = raise_quota(&self.state, quota.volume, name);
             Some(Kind::VolumeQuota.item(severity, name, quota.message(), action))
         };
-        QuotaUse::all(self.state, self.node, self.report).into_iter().filter_map(item).collect()
+        QuotaUse::all(&self.state, &self.node, &self.own.report).into_iter().filter_map(item).collect()
     }
 }
 

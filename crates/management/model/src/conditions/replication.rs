@@ -16,28 +16,28 @@ use gemel_rpc::management::{self as messages, Attention, Severity};
 use gemel_rpc::text::encode;
 use gemel_rpc::time::{show_duration, show_seconds};
 
-use super::NodeView;
 use crate::attention::Kind;
+use crate::facts::Facts;
 use crate::protection::objective;
 
-impl NodeView<'_> {
+impl Facts {
     pub(super) fn replication_alerts(&self) -> Vec<Attention> {
         [self.lagging_volumes(), self.orphan_alerts(), self.rehearsal_alerts()].concat()
     }
 
     /// One alert for each kind and remote. It gives the details of the volume that is furthest behind.
     fn lagging_volumes(&self) -> Vec<Attention> {
-        let Self { state, now_ms, .. } = *self;
+        let (state, now_ms) = (&*self.state, self.now_ms);
         let mut affected: BTreeMap<(Kind, &RemoteName), Vec<_>> = BTreeMap::new();
         // A primary that is down cannot report that its volumes fall behind.
         let is_watched = |record: &VolumeRecord| {
-            record.primary == *self.node
+            record.primary == self.node
                 || !(self.is_reachable(&record.primary) || self.is_told_of_other_node())
         };
         for (record, own) in state.replications().filter(|(record, _)| is_watched(record)) {
-            let mut activity = self.observed.replication.of(record.id);
-            activity.problem = self.observed.divergences.get(&record.id).cloned().or(activity.problem);
-            if record.primary != *self.node {
+            let mut activity = self.own.replication.of(record.id);
+            activity.problem = self.own.divergences.get(&record.id).cloned().or(activity.problem);
+            if record.primary != self.node {
                 activity = Activity::default();
             }
             if let Some(kind) = alert_kind(own, objective(state, record, own), &activity, now_ms)
@@ -63,13 +63,13 @@ impl NodeView<'_> {
 
     /// One alert for each remote that has orphans, from the primary of the oldest. Platforms delete a few disks every day.
     pub(super) fn orphan_alerts(&self) -> Vec<Attention> {
-        let Self { state, now_ms, .. } = *self;
+        let (state, now_ms) = (&*self.state, self.now_ms);
         // Other orphans fall behind their objective.
         let silent = state.replications().filter(|(_, replication)| has_outlived_source(state, replication));
         let remotes = BTreeSet::from_iter(silent.map(|(_, replication)| &replication.remote));
         let alerts = remotes.into_iter().filter_map(|remote| {
             let all = orphans(state, remote);
-            let count = all.first().filter(|(oldest, _)| oldest.primary == *self.node).map(|_| all.len())?;
+            let count = all.first().filter(|(oldest, _)| oldest.primary == self.node).map(|_| all.len())?;
             let (severity, message, action) = match is_mass_deletion(state, remote, now_ms) {
                 true => (
                     Severity::Warning,
@@ -89,12 +89,12 @@ impl NodeView<'_> {
 
     /// One alert for each rehearsal that has clones, from the primary of the oldest.
     fn rehearsal_alerts(&self) -> Vec<Attention> {
-        let Self { state, now_ms, .. } = *self;
+        let (state, now_ms) = (&*self.state, self.now_ms);
         let mut rehearsals: BTreeMap<&str, (&VolumeRecord, usize)> = BTreeMap::new();
         for member in members(state) {
             rehearsals.entry(member.label).or_insert((member.record, 0)).1 += 1;
         }
-        rehearsals.retain(|_, (oldest, _)| oldest.primary == *self.node);
+        rehearsals.retain(|_, (oldest, _)| oldest.primary == self.node);
         let alerts = rehearsals.into_iter().map(|(label, (oldest, count))| {
             let is_forgotten = age_seconds(oldest.created_unix_ms, now_ms) > Some(MAX_REHEARSAL_SECONDS);
             let severity = if is_forgotten { Severity::Warning } else { Severity::Info };

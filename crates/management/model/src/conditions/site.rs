@@ -11,7 +11,7 @@ use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::time::show_seconds;
 
 use super::MAX_HOST_ALERTS;
-use super::troubles::shown_name;
+use super::hosts::shown_name;
 use crate::attention::Kind;
 use crate::protection::{machines_of, replication_wishes, wanted_interval};
 

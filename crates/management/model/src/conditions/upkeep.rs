@@ -1,15 +1,20 @@
-//! The conditions of what a node has to keep doing: scrubs, retention windows, and letting hosts in.
+//! The conditions of what a node has to keep doing: scrubs, retention windows, snapshots, and letting hosts in.
 
 use std::collections::BTreeMap;
 
+use gemel_cluster::name::PolicyName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 use gemel_node::disks::ScrubProgress;
 use gemel_node::volume_names::list;
 use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::time::show_seconds;
+use std::time::Duration;
 
-use super::{MAX_HOST_ALERTS, NodeView};
+use super::MAX_HOST_ALERTS;
 use crate::attention::Kind;
+use crate::facts::Facts;
 
 /// Why a retention window takes no recovery points.
 #[derive(Clone, Debug)]
@@ -42,9 +47,9 @@ impl ScrubAge {
     }
 }
 
-impl NodeView<'_> {
+impl Facts {
     pub(super) fn upkeep_alerts(&self) -> Vec<Attention> {
-        let chap = self.observed.unreadable_chap.iter().take(MAX_HOST_ALERTS).map(|(initiator, reason)| {
+        let chap = self.own.unreadable_chap.iter().take(MAX_HOST_ALERTS).map(|(initiator, reason)| {
             Kind::ChapUnreadable.item(
                 Severity::Error,
                 initiator,
@@ -52,13 +57,67 @@ impl NodeView<'_> {
                 message!("action-restore-chap", initiator),
             )
         });
-        self.overdue_scrub().into_iter().chain(self.interrupted_windows()).chain(chap).collect()
+        let quiesced = self.own.resume_error.iter().map(|error| {
+            Kind::HostsMayHoldStill.item(Severity::Error, "", error.clone(), message!("action-resume-hosts"))
+        });
+        let snapshots = self.failed_policies().into_iter().chain(self.unquiesced_snapshots()).chain(quiesced);
+        self.overdue_scrub()
+            .into_iter()
+            .chain(self.interrupted_windows())
+            .chain(chap)
+            .chain(snapshots)
+            .collect()
+    }
+
+    /// One alert for each policy.
+    fn failed_policies(&self) -> Vec<Attention> {
+        let by_policy =
+            BTreeMap::from_iter(self.own.policy_errors.iter().map(|((policy, _), reason)| (policy, reason)));
+        Vec::from_iter(by_policy.into_iter().map(|(policy, reason)| {
+            Kind::PolicyFailed.item(
+                Severity::Warning,
+                policy.as_str(),
+                failed_policy(policy, reason),
+                message!("action-check-policy", policy),
+            )
+        }))
+    }
+
+    fn unquiesced_snapshots(&self) -> Option<Attention> {
+        let volumes = Vec::from_iter(self.own.unquiesced.iter().filter_map(|(id, reason)| {
+            let record =
+                self.state.volume_by_id(*id).filter(|record| !record.is_deleted() && !record.is_retired())?;
+            shortest_interval(&self.state, record).map(|_| (&record.name, reason))
+        }));
+        let (volume, reason) = volumes.first()?;
+        let message = message!("status-snapshots-not-quiesced", volume, reason, count = volumes.len());
+        Some(Kind::SnapshotFailed.item(
+            Severity::Warning,
+            "snapshots.before",
+            message,
+            message!("action-check-snapshot-command"),
+        ))
+    }
+
+    /// The notice that windows still begin later than they should.
+    pub(super) fn shortened_windows(&self) -> Option<Attention> {
+        let short =
+            self.own.shortened_windows.iter().filter_map(|(id, since_ms)| {
+                Some((self.state.volume_by_id(*id)?.name.to_string(), *since_ms))
+            });
+        let (names, times): (Vec<_>, Vec<_>) = short.unzip();
+        let message = message!(
+            "status-window-shortened",
+            volumes = list(&names),
+            since = show_seconds(times.into_iter().max()?)
+        );
+        Some(Kind::WindowShortened.item(Severity::Info, "", message, message!("action-make-room-for-points")))
     }
 
     fn overdue_scrub(&self) -> Option<Attention> {
-        let (node, ScrubAge { seconds, limit_seconds }) = (self.node, self.observed.scrub);
-        (seconds > limit_seconds? && !self.report.pool.offline).then(|| {
-            let action = match self.report.pool.scrub.is_running {
+        let (node, ScrubAge { seconds, limit_seconds }) = (&self.node, self.own.scrub);
+        (seconds > limit_seconds? && !self.own.report.pool.offline).then(|| {
+            let action = match self.own.report.pool.scrub.is_running {
                 true => self
                     .advice_if_paused(gemel_jobs::JobKind::Scrub)
                     .unwrap_or_else(|| message!("no-action-scrub-running")),
@@ -72,11 +131,11 @@ impl NodeView<'_> {
     /// One alert for each kind of fault.
     fn interrupted_windows(&self) -> Vec<Attention> {
         let mut groups = BTreeMap::<_, (&WindowFault, Vec<String>)>::new();
-        for (id, fault) in &self.observed.windows {
+        for (id, fault) in &self.own.windows {
             let Some(record) = self
                 .state
                 .volume_by_id(*id)
-                .filter(|record| !record.is_deleted() && record.primary == *self.node)
+                .filter(|record| !record.is_deleted() && record.primary == self.node)
             else {
                 continue;
             };
@@ -96,16 +155,15 @@ impl NodeView<'_> {
     }
 }
 
-/// The notice that these windows begin later than they should, each at the given time. `node` has shortened them for lack of space.
-pub fn shortened_windows(node: &str, windows: &[(String, u64)]) -> Option<Attention> {
-    let since = show_seconds(windows.iter().map(|(_, since_ms)| *since_ms).max()?);
-    let volumes = list(&Vec::from_iter(windows.iter().map(|(name, _)| name.clone())));
-    let (message, action) =
-        (message!("status-window-shortened", volumes, since), message!("action-make-room-for-points"));
-    Some(Attention {
-        node: node.to_owned(),
-        ..Kind::WindowShortened.item(Severity::Info, "", message, action)
-    })
+pub fn failed_policy(policy: &PolicyName, reason: &Message) -> Message {
+    message!("status-policy-failed", policy, reason)
+}
+
+/// The shortest interval of a volume's own schedules and those of its policies.
+pub fn shortest_interval(state: &ControlState, record: &VolumeRecord) -> Option<Duration> {
+    let of_policies = state.policies_of(record).flat_map(|(_, policy)| &policy.rules.schedules);
+    let all = of_policies.map(|schedule| schedule.interval).chain(record.snapshot_schedules.iter());
+    all.map(|schedule| Duration::from_secs(schedule.every_seconds)).min()
 }
 
 fn describe_window(fault: &WindowFault, names: &[String]) -> (Message, Message) {

@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 
 use gemel_base::units::BLOCK_SIZE;
+use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
 use gemel_mirror::ResyncProgress;
@@ -16,11 +18,11 @@ use gemel_rpc::management::{Attention, Resync, Severity, VolumeState};
 use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::show_duration;
 
-use super::NodeView;
 use super::members::is_in_service;
 use super::nodes::not_responding;
 use super::pool::has_outgrown_peer;
 use crate::attention::Kind;
+use crate::facts::Facts;
 
 /// A problem of a volume. Volumes with the same condition share one alert.
 #[derive(Clone, Debug)]
@@ -84,9 +86,9 @@ impl Advice {
     }
 }
 
-impl NodeView<'_> {
+impl Facts {
     /// Alerts for volumes that are offline, not redundant, or recently restarted.
-    pub(super) fn volume_alerts(&self) -> Vec<Attention> {
+    pub(super) fn volume_alerts(&self, explain: &super::Explain<'_>) -> Vec<Attention> {
         let mut conditions: BTreeMap<_, (Condition, Vec<&VolumeRecord>)> = BTreeMap::new();
         for record in self.state.volumes_in_use() {
             for condition in self.condition(record).into_iter().chain(self.was_stopped(record)) {
@@ -104,7 +106,7 @@ impl NodeView<'_> {
                 _ => message!("status-volumes", volumes, problem),
             };
             let action = condition.advice.action_for(first);
-            let why = (self.explain)(condition.kind, &records, &condition.about);
+            let why = explain(condition.kind, &records, &condition.about);
             let item = condition.kind.item(condition.severity, &condition.about, message, action);
             Attention { why, node: condition.node, ..item }
         };
@@ -115,7 +117,7 @@ impl NodeView<'_> {
     fn was_stopped(&self, record: &VolumeRecord) -> Option<Condition> {
         // In the epochs that follow, a node runs solo and then both are in sync again.
         let is_recent = record.started_in > 0 && record.epoch <= record.started_in + 2;
-        (is_recent && self.observed.uptime < RESTART_NOTICE_PERIOD).then(|| Condition {
+        (is_recent && self.own.uptime < RESTART_NOTICE_PERIOD).then(|| Condition {
             severity: Severity::Info,
             kind: Kind::StartedAfterStop,
             node: String::new(),
@@ -129,21 +131,21 @@ impl NodeView<'_> {
 
     /// A volume's state, as far as this node knows.
     pub(super) fn volume_state(&self, record: &VolumeRecord) -> VolumeState {
-        state_of(record, self.node, self.report, &|| {
-            self.quorum.is_some_and(|status| is_in_service(status, &record.primary))
+        state_of(record, &self.node, &self.own.report, &self.own.served_by_other, &|| {
+            self.own.quorum.as_deref().is_some_and(|status| is_in_service(status, &record.primary))
                 || self.is_told_of_other_node()
         })
     }
 
     fn condition(&self, record: &VolumeRecord) -> Option<Condition> {
-        let (state, report) = (self.state, self.report);
+        let (state, report) = (&self.state, &self.own.report);
         let (served, volume_state) = (report.volume(record.id), self.volume_state(record));
         let primary = &record.primary;
         let other = state.nodes().map(|(name, _)| name).find(|name| *name != primary);
         let condition = |severity: Severity, kind: Kind, advice: Advice| {
             let about = other.map_or_else(String::new, ToString::to_string);
             // If a node is up but cannot serve, the other members only see that it is up.
-            let is_own = kind == Kind::NotServed && primary == self.node;
+            let is_own = kind == Kind::NotServed && primary == &self.node;
             let node = if is_own { primary.to_string() } else { String::new() };
             Some(Condition { severity, kind, node, about, advice })
         };
@@ -164,8 +166,8 @@ impl NodeView<'_> {
                     return condition(Severity::Warning, Kind::NotRedundant, advice);
                 };
                 let progress = served.and_then(|served| served.part.as_ref()?.resync.as_ref()).map(resync);
-                let refused = refused_mirror(report, primary, self.node);
-                let is_stuck = primary == self.node
+                let refused = refused_mirror(report, primary, &self.node);
+                let is_stuck = primary == &self.node
                     && (self.is_stalled(gemel_jobs::JobKind::Resync) || self.mirror_failure().is_some());
                 let trouble = served.and_then(|served| served.part.as_ref()?.replica_trouble.as_ref());
                 let (problem, action) = match (progress, refused) {
@@ -174,7 +176,7 @@ impl NodeView<'_> {
                         message!("solo-primary-unreachable", primary),
                         message!("action-repair-pair-network", other, primary),
                     ),
-                    _ if primary == self.node && has_outgrown_peer(self.outlook) => (
+                    _ if primary == &self.node && has_outgrown_peer(&self.own.report.outlook) => (
                         message!("solo-only-copy", primary),
                         message!("action-see-replica-alerts", other, primary),
                     ),
@@ -194,7 +196,7 @@ impl NodeView<'_> {
                         message!("solo-only-copy", primary),
                         match trouble {
                             Some(_) => message!("action-check-replica-node", other, primary),
-                            None if primary == self.node => {
+                            None if primary == &self.node => {
                                 message!("no-action-resync-pending", other, primary)
                             }
                             None => message!("action-ask-primary", primary),
@@ -212,12 +214,12 @@ impl NodeView<'_> {
 
     /// Why a volume is offline, and what to do.
     fn why_offline(&self, record: &VolumeRecord, other: Option<&NodeName>) -> Advice {
-        let (primary, report) = (&record.primary, self.report);
+        let (primary, report) = (&record.primary, &self.own.report);
         if record.is_certified() {
             return Advice::new(message!("offline-planned-stop"), message!("action-start-after-stop"));
         }
-        let has_majority = self.quorum.is_none_or(|quorum| quorum.view.has_majority());
-        if let Some(other) = other.filter(|_| has_lost_only_copy(record, self.node, report)) {
+        let has_majority = self.own.quorum.as_deref().is_none_or(|quorum| quorum.view.has_majority());
+        if let Some(other) = other.filter(|_| has_lost_only_copy(record, &self.node, report)) {
             return Advice {
                 problem: message!("offline-only-copy-missing", node = primary),
                 action: message!("action-restore-only-copy", node = primary),
@@ -226,39 +228,39 @@ impl NodeView<'_> {
         }
         let part = report.volume(record.id).and_then(|served| served.part.as_ref());
         if let Some((part, problem)) = part.and_then(|part| Some((part, part.problem.as_ref()?))) {
-            return cannot_serve(self.node, problem, part.has_lost_writes);
+            return cannot_serve(&self.node, problem, part.has_lost_writes);
         }
-        if report.pool.offline && primary == self.node {
+        if report.pool.offline && primary == &self.node {
             let problem = message!("offline-pool-offline", node = primary);
             return Advice::new(problem, message!("action-reconnect-pool-disks", node = primary));
         }
-        if self.observed.is_stopping && primary == self.node {
+        if self.own.is_stopping && primary == &self.node {
             let problem = message!("offline-node-stopping", node = primary);
             return Advice::new(problem, message!("action-await-failover", node = primary));
         }
-        if report.is_silent && primary == self.node {
+        if report.is_silent && primary == &self.node {
             return Advice::new(
-                not_responding(self.node),
+                not_responding(&self.node),
                 message!("action-restart-if-hung", node = primary),
             );
         }
-        if primary != self.node && self.is_reachable(primary) && record.in_sync.len() == 1 {
+        if primary != &self.node && self.is_reachable(primary) && record.in_sync.len() == 1 {
             let problem = message!("offline-primary-not-accepted", node = primary);
             return Advice::new(problem, message!("action-restore-vote", name = primary));
         }
-        if record.redundancy == Redundancy::Local && primary != self.node {
+        if record.redundancy == Redundancy::Local && primary != &self.node {
             let problem = message!("offline-local-node-unreachable", node = primary);
             return Advice::new(problem, message!("action-bring-node-back", node = primary));
         }
         if !has_majority {
             return Advice::new(message!("offline-no-quorum"), message!("action-bring-member-back"));
         }
-        if self.observed.unopened.contains(&record.id) {
+        if report.failures.contains_key(&record.id) {
             let problem = message!("offline-local-copy-unusable", node = primary);
             return Advice::new(problem, message!("action-restore-local-volume", node = primary));
         }
         let is_absent_clone = record.inherited_origin().is_some() && report.volume(record.id).is_none();
-        if is_absent_clone && record.is_forced_onto(self.node) {
+        if is_absent_clone && record.is_forced_onto(&self.node) {
             let problem = message!("offline-origin-snapshot-lost", node = primary);
             return Advice::new(problem, message!("action-delete-lost-clone"));
         }
@@ -266,7 +268,7 @@ impl NodeView<'_> {
             return Advice {
                 problem: message!("offline-only-copy-unreachable", node = primary),
                 action: message!("action-bring-primary-back", node = primary),
-                last_resort: Some(LastResort::DiscardWrites(other.unwrap_or(self.node).clone())),
+                last_resort: Some(LastResort::DiscardWrites(other.unwrap_or(&self.node).clone())),
             };
         }
         Advice::new(message!("offline-starting"), message!("action-wait-for-start", node = self.node))
@@ -279,6 +281,7 @@ pub fn state_of(
     record: &VolumeRecord,
     node: &NodeName,
     report: &EngineReport,
+    served_by_other: &BTreeMap<VolumeId, u32>,
     is_primary_up: &dyn Fn() -> bool,
 ) -> VolumeState {
     let served = report.volume(record.id);
@@ -291,6 +294,8 @@ pub fn state_of(
         false => is_primary_up(),
     };
     match record.redundancy {
+        // The record of a node without a vote stays behind.
+        _ if served_by_other.get(&record.id).is_some_and(|epoch| *epoch > record.epoch) => VolumeState::Solo,
         _ if !is_online => VolumeState::Offline,
         // A local volume has all the replicas that it is meant to have.
         Redundancy::Local => VolumeState::InSync,
@@ -373,6 +378,22 @@ fn show(progress: &Resync) -> Message {
 
 fn copied_of(copied: u64, all: u64) -> f64 {
     if all == 0 { 1.0 } else { (copied as f64 / all as f64).min(1.0) }
+}
+
+/// Why a volume is not on the tier that it should be on, in this node's pool. Empty if it is, or is on its way.
+pub fn tier_note(record: &VolumeRecord, node: &NodeName, report: &EngineReport) -> Message {
+    let is_here = record.redundancy == Redundancy::Mirrored || record.primary == *node;
+    match (record.tier, report.pool.fast_tier) {
+        (Tier::Auto, _) => Message::default(),
+        _ if !is_here || report.is_silent => Message::default(),
+        (_, None) => message!("volume-tier-without-fast-tier", node),
+        // The tier keeps a part of itself free for new writes.
+        (Tier::Fast, Some(tier)) if tier.pinned_bytes > tier.used_bytes.max(tier.capacity_bytes / 4 * 3) => {
+            let [pinned, capacity] = [tier.pinned_bytes, tier.capacity_bytes].map(show_size);
+            message!("volume-tier-overflows", node, pinned, capacity)
+        }
+        _ => Message::default(),
+    }
 }
 
 /// How long after startup a node shows the notice that it followed a planned shutdown.

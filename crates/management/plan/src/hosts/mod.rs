@@ -13,7 +13,7 @@ use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
-use gemel_model::conditions::troubles::shown_name;
+use gemel_model::conditions::hosts::shown_name;
 use gemel_model::impact::Consequence;
 use gemel_rpc::management as messages;
 

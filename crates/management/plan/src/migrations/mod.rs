@@ -85,7 +85,10 @@ fn check(plan: &mut Plan, request: &MigrateVolumeRequest) -> Result<(Takeover, D
         .and_then(|record| state.migrations().get(&record.id))
         .filter(|migration| migration.is_active());
     let link = match record.filter(|_| known.is_none()) {
-        Some(record) => Some(plan.source_link(record.id)?.ok_or(Rejection::VolumeExists(volume.clone()))?),
+        Some(record) => {
+            let source = plan.report()?.volume(record.id).and_then(|served| served.source);
+            Some(source.ok_or(Rejection::VolumeExists(volume.clone()))?.0)
+        }
         None => None,
     };
     let mut settings = settings_of(request, known.map(|migration| migration.settings.clone()))?;

@@ -165,7 +165,7 @@ pub fn checked_addresses(addresses: &[String], port: u16) -> Result<Vec<String>,
                 && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
             is_host && port.parse::<u16>().is_ok_and(|port| port > 0)
         });
-        match is_named || address.parse::<std::net::SocketAddr>().is_ok() {
+        match is_named || address.parse::<core::net::SocketAddr>().is_ok() {
             true => Ok(address),
             false => {
                 Err(Refusal::Invalid(message!("remote-address-invalid", address = typed.escape_debug())))

@@ -4,11 +4,11 @@ use super::take_name;
 use crate::{Plan, Planner, Refusal};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::Command;
-use gemel_cluster::state::recovery::{StoredVolume, VolumeLabel};
+use gemel_cluster::state::recovery::VolumeLabel;
 use gemel_cluster::state::volume::{Redundancy, SectorSize};
 use gemel_message::message;
+use gemel_model::conditions::found::FoundVolume;
 use gemel_model::impact::Purpose;
-use gemel_replication::all;
 use gemel_rpc::management::AdoptVolumesRequest;
 
 /// Volumes that have to be served, origins before their clones.
@@ -20,9 +20,7 @@ impl Planner for AdoptVolumesRequest {
 
     fn plan(&self, plan: &mut Plan) -> Result<Adopted, Refusal> {
         let found = plan.found_volumes()?;
-        let is_wanted = |(id, stored): &&(VolumeId, StoredVolume)| {
-            self.name.is_empty() || name_of(*id, stored) == self.name
-        };
+        let is_wanted = |found: &&FoundVolume| self.name.is_empty() || found.name() == self.name;
         let wanted: Vec<_> = found.iter().filter(is_wanted).collect();
         if wanted.is_empty() {
             let message = match self.name.as_str() {
@@ -34,11 +32,9 @@ impl Planner for AdoptVolumesRequest {
         if wanted.len() > 1 && (!self.new_name.is_empty() || self.size_bytes > 0) {
             return Err(Refusal::Invalid(message!("adopt-options-need-one-volume")));
         }
-        let labels = all(wanted.iter().map(|(id, stored)| {
-            Ok::<_, Refusal>((label(self, plan, *id, stored)?, plan.stored_settings(*id)?))
-        }))?;
-        for ((id, stored), (label, settings)) in wanted.iter().zip(labels) {
-            let (found_name, volume) = (name_of(*id, stored), label.name.clone());
+        for found @ FoundVolume { id, stored, settings } in &wanted {
+            let label = label(self, plan, found)?;
+            let (found_name, volume) = (found.name(), label.name.clone());
             if stored
                 .copy
                 .origin
@@ -62,7 +58,7 @@ impl Planner for AdoptVolumesRequest {
                 &volume,
                 Command::AdoptVolume { volume: *id, label, primary: plan.node.name.clone() },
             )?;
-            let settings = settings.commands(&plan.state(), &volume);
+            let settings = settings.clone().commands(&plan.state(), &volume);
             for setting in settings {
                 if let Err(reason) = plan.apply(setting) {
                     plan.log("volume-adopted", message!("adopt-setting-dropped", volume, reason))
@@ -71,34 +67,28 @@ impl Planner for AdoptVolumesRequest {
             }
             plan.log("volume-adopted", message!("volume-adopted", volume)).with("volume", volume);
         }
-        Ok(Adopted(wanted.iter().map(|(id, _)| *id).collect()))
+        Ok(Adopted(wanted.iter().map(|found| found.id).collect()))
     }
-}
-
-/// The name by which a found volume is known until it is adopted.
-pub fn name_of(id: VolumeId, stored: &StoredVolume) -> String {
-    stored.label.as_ref().map_or_else(|| format!("volume-{}", id.0), |label| label.name.to_string())
 }
 
 /// The label under which a volume will be recorded.
 fn label(
     request: &AdoptVolumesRequest,
-    plan: &mut Plan,
-    id: VolumeId,
-    stored: &StoredVolume,
+    plan: &Plan,
+    found @ FoundVolume { id, stored, .. }: &FoundVolume,
 ) -> Result<VolumeLabel, Refusal> {
     let mut label = match stored.label.clone() {
         Some(label) => label,
         None if request.size_bytes == 0 => {
-            return Err(Refusal::Invalid(message!("adopt-size-required", volume = name_of(id, stored))));
+            return Err(Refusal::Invalid(message!("adopt-size-required", volume = found.name())));
         }
         // A release without labels has written it.
         None => VolumeLabel {
-            name: name_of(id, stored).parse()?,
-            uuid: plan.state().derived_uuid(id),
+            name: found.name().parse()?,
+            uuid: plan.state().derived_uuid(*id),
             created_unix_ms: plan.facts.now_ms,
             // The given size is a guess. Growing the volume later would discard any data beyond it.
-            size_bytes: plan.data_end(id)?,
+            size_bytes: stored.copy.size_bytes,
             sector: SectorSize::Emulated512,
             redundancy: if stored.is_replica { Redundancy::Mirrored } else { Redundancy::Local },
             revision: 0,

@@ -152,17 +152,17 @@ fn snapshots(plan: &mut Plan, record: &VolumeRecord) -> Result<Vec<SnapshotRecor
 fn is_worth_keeping(plan: &mut Plan, record: &VolumeRecord) -> Result<bool, Refusal> {
     let is_partial = record.is_being_imported() && record.import.is_some_and(|import| import.is_new_volume);
     let report = plan.report()?;
-    Ok(!is_partial && !record.is_snapshot_export && !is_lost(plan, record, &report)?)
+    Ok(!is_partial && !record.is_snapshot_export && !is_lost(plan, record, &report))
 }
 
 /// Whether an offline volume lacks its data, as opposed to waiting for its disks, its node's start or a failover. Keeping it would
 /// only hold up the recovery of its pool.
-fn is_lost(plan: &mut Plan, record: &VolumeRecord, report: &EngineReport) -> Result<bool, Refusal> {
+fn is_lost(plan: &Plan, record: &VolumeRecord, report: &EngineReport) -> bool {
     let part = report.volume(record.id).and_then(|served| served.part.as_ref());
     let is_unusable = record.recovery.is_some() || part.is_some_and(|part| part.problem.is_some());
-    Ok(plan.is_offline(record, report)
+    plan.is_offline(record, report)
         && !report.pool.offline
-        && (is_unusable || plan.is_open(record.id)? == Some(false)))
+        && (is_unusable || report.failures.contains_key(&record.id))
 }
 
 /// The name of the retained volume that has `text` as its WWID. Otherwise `text` itself.

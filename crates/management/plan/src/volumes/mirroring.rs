@@ -8,7 +8,6 @@ use gemel_jobs::damage::{MAX_RANGES, VolumeDamage};
 use gemel_message::{Message, message};
 use gemel_model::impact::{Effect, Purpose};
 use gemel_pair::ReplicaState;
-use gemel_replication::all;
 use gemel_rpc::management::{SetMirrorRequest, Verification};
 use gemel_rpc::size::show;
 
@@ -30,11 +29,11 @@ impl Planner for SetMirrorRequest {
             plan.note(message!("mirror-plan-unchanged", volume));
             return Ok(Remirrored(epochs));
         }
-        plan.apply(RedundancyCommand::Set { epochs: epochs.iter().copied().collect(), redundancy }.into())?;
+        plan.apply(RedundancyCommand::Set { epochs: epochs.clone(), redundancy }.into())?;
         describe(plan, &family, is_on)?.into_iter().for_each(|line| plan.note(line));
         // A local volume opens only with a version of its current epoch, which a takeover may have left it without.
         for (id, epoch) in epochs.iter().filter(|_| !is_on) {
-            plan.mark(*id, *epoch)?;
+            plan.clear_beyond_end(*id, 0, *epoch)?;
         }
         let message =
             if is_on { message!("mirror-turned-on", volume) } else { message!("mirror-turned-off", volume) };
@@ -55,17 +54,14 @@ fn describe(plan: &mut Plan, family: &[&VolumeRecord], is_on: bool) -> Result<Ve
     let migrated =
         family.iter().find(has_bad_source).map(|record| plan.other_verification(record.name.clone()));
     let (migrated, other_pool) = (migrated.transpose()?.flatten(), plan.other_pool()?);
-    let opened = all(family
-        .iter()
-        .map(|record| Ok::<_, Refusal>((plan.is_open(record.id)? == Some(true)).then_some(record.id))))?;
-    let (opened, report, outlook) =
-        (Vec::from_iter(opened.into_iter().flatten()), plan.report_with_deleted()?, plan.outlook()?);
+    let report = plan.report_with_deleted()?;
+    let outlook = &report.outlook;
     let (mut stored_bytes, mut needed_bytes) = (0, 0);
     for record in family {
         // Only a copy that is being served is known to be complete.
         let served = report.volume(record.id).filter(|served| match &served.part {
             Some(part) => part.state == ReplicaState::Serving,
-            None => is_on && opened.contains(&record.id),
+            None => is_on && served.is_local,
         });
         let served = served.ok_or_else(|| {
             Refusal::Elsewhere(message!("volume-temporarily-not-served", volume = record.name))

@@ -254,7 +254,7 @@ pub fn resize(plan: &mut Plan, name: &str, size_bytes: u64, may_shrink: bool) ->
         plan.log("volume-resized", message!("volume-resized", volume = name, from, to));
     }
     if size_bytes > record.size_bytes {
-        plan.prepare_growth(record.id, size_bytes)?;
+        plan.clear_beyond_end(record.id, size_bytes, record.epoch)?;
     }
     // Also without a change: this may repeat a request that was interrupted.
     plan.await_pool(record.id);

@@ -138,8 +138,8 @@ fn commands(
 
 /// Refuses a space reservation that the pools cannot honor in addition to those of other volumes.
 fn check_reservation(plan: &mut Plan, record: &VolumeRecord, reserved_bytes: u64) -> Result<(), Refusal> {
-    let (state, other_pool, report, outlook) =
-        (plan.state(), plan.other_pool()?, plan.report()?, plan.outlook()?);
+    let (state, other_pool, report) = (plan.state(), plan.other_pool()?, plan.report()?);
+    let outlook = &report.outlook;
     let unused = |other: &VolumeRecord| {
         let reserved_bytes = if other.id == record.id { reserved_bytes } else { other.limits.reserved_bytes };
         reserved_bytes

@@ -14,7 +14,7 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
 use gemel_node::event_log::EventReporter;
-use gemel_node::faults::FaultKind;
+use gemel_node::last_errors::Attempt;
 use gemel_node::state_directory::StateDirectory;
 use gemel_pair::ClusterContext;
 use gemel_peer::quorum::{QuorumHandle, clock_ms, unix_ms};
@@ -101,7 +101,7 @@ impl ClusterContext for NodeContext {
 
     fn report_lost_writes(&self, node: &NodeName, volume: &VolumeRecord) {
         let message = message!("disk-cache-lost-writes", node, volume = volume.name);
-        self.events.faults().set(FaultKind::LostWrites, node.as_str(), Some(message));
+        self.events.last_errors().set(Attempt::FindWrites, node.as_str(), Some(message));
     }
 
     fn event(&self, volume: &VolumeRecord, message: Message) {

@@ -179,6 +179,10 @@ impl DiskRegistry {
         write(&registry.path, &stored)
     }
 
+    pub(super) fn scrub_started_ms(&self) -> Option<u64> {
+        self.stored.borrow().scrub.started_unix_ms
+    }
+
     /// A copy of the contents.
     pub fn pages(&self) -> RegistryContents {
         self.stored.borrow().clone()

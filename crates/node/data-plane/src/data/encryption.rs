@@ -31,7 +31,7 @@ use gemel_disk::{Disk, DiskError, Engine, OpenOptions};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::event_log::EventReporter;
-use gemel_node::faults::FaultKind;
+use gemel_node::last_errors::Attempt;
 
 /// Unlocks and encrypts disks.
 pub struct Encryption {
@@ -182,8 +182,8 @@ impl Encryption {
             let read = blocking::run(move || PoolKeys::load(&reading)).await;
             let adopted = read.map(|keys| self.adopt(keys).err());
             // The daemon checks that the file can be read, but does not know the disks' keys.
-            events.faults().set(
-                FaultKind::StartBlocked,
+            events.last_errors().set(
+                Attempt::LoadFiles,
                 "pool.key_file",
                 adopted.as_ref().ok().cloned().flatten(),
             );

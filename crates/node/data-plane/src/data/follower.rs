@@ -40,6 +40,8 @@ pub(super) struct Follower {
     /// The volumes that may not have their size yet.
     pub(super) unfitted: RefCell<BTreeSet<VolumeId>>,
     pub(super) is_fitting: Cell<bool>,
+    /// Notified of each new state.
+    pub(super) changed: tokio::sync::Notify,
     access: AccessFollower,
     /// Applies a change of the access rules to the sessions.
     pub(super) enforce: OnceCell<Box<dyn Fn(AccessChange)>>,
@@ -56,7 +58,7 @@ struct Applied {
 
 impl Follower {
     pub(super) fn new(node: NodeName, volumes: Rc<Volumes>) -> Rc<Self> {
-        let (newest, applied, pending_labels, unfitted, is_fitting, enforce) = Default::default();
+        let (newest, applied, pending_labels, unfitted, is_fitting, changed, enforce) = Default::default();
         let access = AccessFollower::new(node.clone(), volumes.access().clone());
         Rc::new(Self {
             node,
@@ -66,6 +68,7 @@ impl Follower {
             pending_labels,
             unfitted,
             is_fitting,
+            changed,
             access,
             enforce,
         })
@@ -78,6 +81,7 @@ impl Follower {
             let mut changed = state.changed_volumes(before.as_deref());
             changed.extend(before.iter().flat_map(|before| VolumeSettings::changed_between(before, state)));
             self.apply_state(state.clone(), &changed);
+            self.changed.notify_one();
         }
     }
 
@@ -97,6 +101,8 @@ impl Follower {
             .pool()
             .store()
             .set_deleted(deleted.chain(state.tombstones().map(|(id, _)| id)).collect());
+        let migrating = state.migrations().iter().filter(|(_, migration)| migration.is_active());
+        self.volumes.pool().store().set_known_migrations(migrating.map(|(id, _)| *id).collect());
         self.follow_compression(&state);
         self.volumes.follow_group_rollbacks(&state);
         for id in changed.iter().filter(|id| state.volume_by_id(**id).is_none()) {

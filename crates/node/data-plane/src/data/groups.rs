@@ -1,17 +1,16 @@
-//! Requests for several volumes together: cuts, the phases of a group rollback, and opening many clones.
+//! Requests for several volumes together: cuts, and the phases of a group rollback.
 
 use std::collections::BTreeSet;
-use std::rc::Rc;
 
 use futures::future::join_all;
 
+use super::DataThread;
 use super::snapshots::with_snapshot_timeout;
-use super::{DataThread, answer};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::group::Phase;
 use gemel_node::engine::EngineError;
-use gemel_node::internal_requests::{GroupRequest, NewCut, PhaseResults};
+use gemel_node::internal_requests::{NewCut, PhaseResults};
 use gemel_pair::ServedStore;
 use gemel_pair::group_rollback::carry_out_phase;
 use gemel_store::Store;
@@ -20,26 +19,6 @@ use gemel_volume::recovery_line::CutNumbers;
 use gemel_volume::{SnapshotError, Volume};
 
 impl DataThread {
-    pub(super) fn handle_group(self: &Rc<Self>, request: GroupRequest) {
-        let thread = self.clone();
-        match request {
-            GroupRequest::Cut(cut, reply) => answer(reply, Ok(self.cut(cut))),
-            GroupRequest::Candidates(id, newest, count, reply) => self.spawn_request(reply, async move {
-                let volume = thread.with_window(id)?;
-                with_snapshot_timeout(volume.candidates(newest, count)).await
-            }),
-            GroupRequest::RollBack(id, now_unix_ms, reply) => {
-                self.spawn_request(reply, async move { Ok(thread.advance_rollback(id, now_unix_ms).await) })
-            }
-            GroupRequest::Open(specs, reply) => self.spawn_request(reply, async move {
-                let ids = specs.iter().map(|spec| spec.id).collect();
-                let opened = thread.volumes.open(specs).await;
-                thread.follower.follow_again(&ids);
-                opened
-            }),
-        }
-    }
-
     /// A volume whose snapshots may change. During a group rollback, a new one could show the group half rolled back.
     pub(super) fn unsuspended(&self, id: VolumeId) -> Result<Volume<ServedStore<Store>>, EngineError> {
         match self.volumes.rollback_target(id).and(self.volumes.get(id)) {
@@ -55,7 +34,7 @@ impl DataThread {
         Ok(volume)
     }
 
-    fn cut(
+    pub(super) fn cut(
         &self,
         NewCut { volumes, now_unix_ms, known, held, answer }: NewCut,
     ) -> (CutNumbers, BTreeSet<VolumeId>) {
@@ -76,7 +55,7 @@ impl DataThread {
     }
 
     /// Works from the state that has suspended the volumes, so a late request does nothing.
-    async fn advance_rollback(&self, id: u64, now_unix_ms: u64) -> Option<PhaseResults> {
+    pub(super) async fn advance_rollback(&self, id: u64, now_unix_ms: u64) -> Option<PhaseResults> {
         let _lock = self.snapshot_lock.lock().await;
         let state = self.follower.state()?;
         let rollback = state.group_rollbacks().get(&id)?;

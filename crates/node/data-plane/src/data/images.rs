@@ -8,7 +8,11 @@ use bytes::Bytes;
 use super::DataThread;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_cluster::state::volume::MAX_VOLUME_BYTES;
+use gemel_migration::Copies;
+use gemel_node::engine::Runs;
+use gemel_node::engine::View;
 use gemel_node::engine::{EngineError, FillData, RangeQuery, RangeQueryResult};
+use gemel_store_api::StoreError;
 use gemel_store_api::outlook::CopyTarget;
 use gemel_store_api::{BlockRun, BlockStore, SnapshotStore};
 use gemel_volume::SnapshotError;
@@ -18,20 +22,26 @@ impl DataThread {
     /// Lists a page of allocated or changed blocks.
     pub(super) async fn ranges(
         &self,
-        RangeQuery { volume, at, since, blocks }: RangeQuery,
+        query: RangeQuery,
+        runs: Runs,
     ) -> Result<RangeQueryResult, EngineError> {
-        Ok(self.device(volume)?.ranges(at, since, blocks).await?)
-    }
-
-    /// Lists the data of a snapshot where the map is damaged.
-    pub(super) async fn salvage(
-        &self,
-        id: VolumeId,
-        at: Version,
-        blocks: Range<u64>,
-    ) -> Result<Vec<BlockRun>, EngineError> {
-        self.device(id)?;
-        Ok(self.pool.store().readable_runs(id, at, blocks).await.map_err(SnapshotError::Store)?)
+        let RangeQuery { volume: id, at, since, blocks } = query;
+        let volume = self.device(id)?;
+        match (at, runs) {
+            (Some(at), Runs::Readable) => Ok((
+                self.pool.store().readable_runs(id, at, blocks).await.map_err(SnapshotError::Store)?,
+                None,
+            )),
+            (Some(at), Runs::CutOff) => {
+                let rest = BlockRun {
+                    address: BlockAddress(blocks.start),
+                    count: blocks.end - blocks.start,
+                    mapped: true,
+                };
+                Ok((Vec::from_iter(volume.is_cut_off(at, blocks.start).await?.then_some(rest)), None))
+            }
+            _ => Ok(volume.ranges(at, since, blocks).await?),
+        }
     }
 
     /// Finds the end of a volume's data by bisection, because listing its runs takes as long as the volume is large.
@@ -86,20 +96,24 @@ impl DataThread {
         Ok(blocks * BLOCK_SIZE as u64)
     }
 
-    /// Reads blocks from a snapshot.
-    pub(super) async fn read_snapshot(
+    pub(super) async fn read(
         &self,
-        id: VolumeId,
-        at: Version,
+        volume: VolumeId,
+        view: View,
         blocks: Range<u64>,
     ) -> Result<Vec<Bytes>, EngineError> {
-        let volume = self.device(id)?;
-        let per_block = BLOCK_SIZE as u64 / u64::from(volume.geometry().logical_block_bytes);
-        Ok(volume.read_at(at, blocks.start * per_block, (blocks.end - blocks.start) * per_block).await?)
+        let View::At(at) = view else {
+            let address = BlockAddress(blocks.start);
+            let read = Copies { store: &**self.pool.store(), volume }.read(blocks).await.transpose();
+            return Ok(Vec::from_iter(
+                read.map_err(|_| SnapshotError::Store(StoreError::Medium { volume, address }))?,
+            ));
+        };
+        Ok(self.device(volume)?.read_unpinned(at, blocks).await?)
     }
 
     /// Writes blocks as a host does, but no faster than the pools compress them when space is low.
-    pub(super) async fn fill(&self, id: VolumeId, block: u64, filling: FillData) -> Result<(), EngineError> {
+    pub(super) async fn write(&self, id: VolumeId, block: u64, filling: FillData) -> Result<(), EngineError> {
         let volume = self.device(id)?;
         let per_block = BLOCK_SIZE as u64 / u64::from(volume.geometry().logical_block_bytes);
         let address = block * per_block;

@@ -237,6 +237,10 @@ impl Mirrored {
         &self.node
     }
 
+    pub(super) fn has_majority(&self) -> bool {
+        self.quorum.status().view.has_majority()
+    }
+
     /// Whether the volume is mirrored.
     pub fn is_mirrored(&self, volume: VolumeId) -> bool {
         let state = self.quorum.state();

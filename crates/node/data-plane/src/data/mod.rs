@@ -1,7 +1,6 @@
 //! The data plane: disks, store, volumes and iSCSI sessions, on the ordering thread and its I/O threads.
 //!
-//! Invariant: changes to volumes and disks are applied one at a time, in request order. Only the control state, reports,
-//! and requests for snapshots or volume data can overtake them.
+//! Invariant: volumes are opened and freed, and disks are changed, one at a time. All other requests overtake that.
 
 pub mod access;
 pub(crate) mod access_follower;
@@ -20,7 +19,6 @@ mod follower;
 mod groups;
 pub(crate) mod healing;
 mod images;
-mod internal_requests;
 mod labels;
 mod lost_pool;
 mod luns;
@@ -31,8 +29,10 @@ mod ownership;
 mod peer_space;
 pub mod pool_check;
 mod promises;
+mod reconciler;
 mod recreated_tiers;
 mod replica_records;
+mod requests;
 pub mod reservations;
 pub mod runtime;
 pub(crate) mod scrubber;
@@ -48,7 +48,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::TryFutureExt;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 
@@ -58,17 +58,15 @@ use access::Access;
 use disk_pool::{DiskPool, PoolOpenError};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
-use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_disk::{Engine, EnginePreference};
-use gemel_message::{Message, argument, message};
+use gemel_message::{Message, message};
 use gemel_mirror_stream::MirrorConnections;
 use gemel_node::config::{Config, EngineChoice};
-use gemel_node::control_requests::{ControlHandle, ControlRequest};
-use gemel_node::engine::{AccessRules, EngineError, EngineReport, Reply, Request};
+use gemel_node::control_requests::ControlHandle;
+use gemel_node::engine::{AccessRules, Request};
 use gemel_node::event_log::EventReporter;
 use gemel_node::pool_recreation;
-use gemel_pair::ForceRefused;
 use gemel_service::notify;
 use gemel_threads::IoThreads;
 use gemel_volume::cuts::CutClock;
@@ -83,8 +81,6 @@ pub struct Setup {
     pub config: Config,
     /// The control state known to this node at startup.
     pub state: ControlState,
-    /// Deleted volumes whose space has not been freed yet.
-    pub purge: Vec<VolumeId>,
     /// The portal group of this node.
     pub portal_group_tag: u16,
     pub access: AccessRules,
@@ -227,6 +223,7 @@ struct DataThread {
     pool: Rc<DiskPool>,
     volumes: Rc<Volumes>,
     follower: Rc<follower::Follower>,
+    reconciler: reconciler::Reconciler,
     server: Rc<Server>,
     mirrored: Option<Rc<Mirrored>>,
     /// The connections between the data planes of the two nodes.
@@ -234,6 +231,8 @@ struct DataThread {
     engine: &'static str,
     drain_timeout: Duration,
     runtime: RuntimeHandle,
+    /// Held while volumes are opened or freed, and while disks are changed.
+    changes: tokio::sync::Mutex<()>,
     /// Serializes taking and dropping snapshots.
     snapshot_lock: tokio::sync::Mutex<()>,
     snapshot_space: snapshot_space::SnapshotSpace,
@@ -252,7 +251,6 @@ impl DataThread {
         let Setup {
             config,
             state,
-            purge,
             portal_group_tag,
             access: rules,
             events,
@@ -264,12 +262,6 @@ impl DataThread {
         } = setup;
         let World { runtime, buffers } = world;
         let thread_times = ThreadTimes::start().await;
-        // A node of a pair opens its volumes once there is quorum, which may take a while.
-        let mut specs = Vec::new();
-        if pair.is_none() {
-            let opened = control.ask(|reply| ControlRequest::PoolOpened(pool.inventory(), reply)).await;
-            specs = opened.map_err(|error| message!("start-cannot-open-volumes", error))?;
-        }
         let access = Rc::new(Access::new(config.iscsi.require_chap, rules));
         let soft_threshold_percent = config.pool.soft_threshold_percent.get();
         let volumes = Volumes::new(
@@ -284,11 +276,7 @@ impl DataThread {
             volumes.resumed.replace(state.live_volumes().map(|record| record.id).collect());
         }
         volumes.follow_group_rollbacks(&state);
-        for volume in purge {
-            volumes.purge(volume).await.map_err(|error| message!("start-cannot-delete-volume", error))?;
-        }
-        let opened = volumes.open_known(specs, &events).await;
-        opened.map_err(|error| message!("start-cannot-open-volumes", error))?;
+        let (reconciler, is_single) = (reconciler::Reconciler::new(events.clone()), pair.is_none());
         let healing_events = events.clone();
         let other = pair.as_ref().and_then(|pair| OtherNode::new(&config, pair));
         let mirrored = pair.map(|pair| {
@@ -318,9 +306,45 @@ impl DataThread {
             buffers,
             events,
         );
-        server.listen(other).map_err(Message::plain)?;
-        if let (Some(mirrored), Some(floating)) = (&mirrored, config.floating.clone()) {
-            let server = Rc::downgrade(&server);
+        let follower = match &mirrored {
+            Some(mirrored) => mirrored.follower.clone(),
+            None => follower::Follower::new(config.node.clone(), volumes.clone()),
+        };
+        let enforcer = Rc::downgrade(&server);
+        follower.enforce.get_or_init(|| {
+            Box::new(move |change| enforcer.upgrade().iter().for_each(|server| server.enforce(&change)))
+        });
+        let thread = Rc::new(Self {
+            pool,
+            volumes,
+            follower,
+            reconciler,
+            server,
+            mirrored,
+            connections,
+            engine,
+            drain_timeout: config.drain_timeout(),
+            runtime,
+            changes: tokio::sync::Mutex::default(),
+            snapshot_lock: tokio::sync::Mutex::default(),
+            snapshot_space: Default::default(),
+            slow_parts: Default::default(),
+            cut_clock: CutClock::new(portal_group_tag > 1),
+            thread_times,
+        });
+        // A node of a pair opens its volumes once there is quorum, which may take a while.
+        if is_single {
+            let opened = thread.report_pool().and_then(|()| thread.reconcile());
+            opened.await.map_err(|error| message!("start-cannot-open-volumes", error))?;
+        }
+        thread.listen(&config, other)?;
+        Ok((thread, requests))
+    }
+
+    fn listen(&self, config: &Config, other: Option<OtherNode>) -> Result<(), Message> {
+        self.server.listen(other).map_err(Message::plain)?;
+        if let (Some(mirrored), Some(floating)) = (&self.mirrored, config.floating.clone()) {
+            let server = Rc::downgrade(&self.server);
             let refuse_at = Box::new(move |addresses: &[std::net::IpAddr]| {
                 if let Some(server) = server.upgrade() {
                     server.refuse_at(addresses);
@@ -330,158 +354,36 @@ impl DataThread {
                 config.iscsi.portals.iter().chain(&config.nvme.portals).map(|portal| portal.port()).next();
             mirrored.hold_floating(floating, port.unwrap_or_default(), refuse_at);
         }
-        let follower = match &mirrored {
-            Some(mirrored) => mirrored.follower.clone(),
-            None => follower::Follower::new(config.node.clone(), volumes.clone()),
-        };
-        let enforcer = Rc::downgrade(&server);
-        follower.enforce.get_or_init(|| {
-            Box::new(move |change| enforcer.upgrade().iter().for_each(|server| server.enforce(&change)))
-        });
-        let drain_timeout = config.drain_timeout();
-        Ok((
-            Rc::new(Self {
-                pool,
-                volumes,
-                follower,
-                server,
-                mirrored,
-                connections,
-                engine,
-                drain_timeout,
-                runtime,
-                snapshot_lock: tokio::sync::Mutex::default(),
-                snapshot_space: Default::default(),
-                slow_parts: Default::default(),
-                cut_clock: CutClock::new(portal_group_tag > 1),
-                thread_times,
-            }),
-            requests,
-        ))
+        Ok(())
     }
 
-    /// Serves requests until it receives a stop request or the channel closes.
+    /// Serves requests until it is told to shut down, or the channel closes.
     async fn serve(self: Rc<Self>, mut requests: mpsc::Receiver<Request>) {
-        let (changes, queue) = mpsc::channel(gemel_node::engine::QUEUE);
-        let changing = gemel_threads::spawn_local(self.clone().change(queue));
-        let mut stopped = None;
-        while let Some(request) = requests.recv().await {
-            match request {
-                Request::Report(reply) => answer(reply, Ok(Box::new(self.report(None)))),
-                Request::Inventory(reply) => answer(reply, Ok(self.pool.inventory())),
-                Request::Sessions(reply) => answer(reply, Ok(self.server.sessions())),
-                Request::TakeLoad(reply) => answer(reply, Ok(self.server.take_load())),
-                Request::FreeSpace(reply) => answer(reply, Ok(self.pool.store().room())),
-                Request::ClearReservations(id, reply) => {
-                    let volumes = self.volumes.clone();
-                    self.spawn_request(reply, async move { volumes.clear_reservations(id).await });
-                }
-                Request::CopyInherited(id, from, reply) => {
-                    self.spawn_on(reply, async move |thread| thread.copy_inherited(id, from).await);
-                }
-                Request::UnlinkClone(id, reply) => {
-                    let pool = self.pool.clone();
-                    self.spawn_request(reply, async move { pool.unlink_clone(id).await });
-                }
-                Request::SetLabels(labels, reply) => {
-                    let pool = self.pool.clone();
-                    self.spawn_request(reply, async move {
-                        try_join_all(labels.into_iter().map(|(id, label)| pool.set_label(id, label))).await?;
-                        Ok(())
-                    });
-                }
-                Request::Stop(reply) => {
-                    stopped = Some(reply);
-                    break;
-                }
-                Request::TakeSnapshots(wanted, in_step, reply) => {
-                    self.spawn_on(reply, async move |thread| thread.take_snapshots(wanted, in_step).await);
-                }
-                Request::DropSnapshot(id, snapshot, now_unix_ms, reply) => {
-                    self.spawn_on(reply, async move |thread| {
-                        thread.drop_snapshot(id, snapshot, now_unix_ms).await
-                    });
-                }
-                Request::TakeRecoveryPoint(id, due_unix_ms, cloned, reply) => {
-                    self.spawn_on(reply, async move |thread| {
-                        thread.take_recovery_point(id, due_unix_ms, &cloned).await
-                    });
-                }
-                Request::DropRecoveryPoints(id, rule, needed, reply) => {
-                    self.spawn_on(reply, async move |thread| {
-                        thread.drop_recovery_points(id, rule, &needed).await
-                    });
-                }
-                Request::ListRecoveryPoints(id, reply) => answer(reply, self.recovery_points(id)),
-                Request::RollBack(id, to, before, reply) => {
-                    self.spawn_on(reply, async move |thread| thread.roll_back(id, to, before).await);
-                }
-                Request::ListSnapshots(id, reply) => {
-                    self.spawn_on(reply, async move |thread| thread.snapshots(id).await);
-                }
-                Request::SnapshotRecords(id, reply) => {
-                    answer(reply, Ok(self.pool.store().snapshot_summary(id).records));
-                }
-                Request::SetAside(id, reply) => answer(reply, Ok(self.set_aside(id))),
-                Request::DropSetAside(id, version, reply) => {
-                    self.spawn_on(reply, async move |thread| thread.drop_set_aside(id, version).await);
-                }
-                Request::LookAtRanges(wanted, reply) => {
-                    self.spawn_on(reply, async move |thread| thread.ranges(wanted).await);
-                }
-                Request::Salvage(id, at, blocks, reply) => {
-                    self.spawn_on(reply, async move |thread| thread.salvage(id, at, blocks).await);
-                }
-                Request::IsCutOff(id, snapshot, end, reply) => {
-                    self.spawn_on(reply, async move |thread| {
-                        Ok(thread.device(id)?.is_cut_off(snapshot, end).await?)
-                    });
-                }
-                Request::ReadSnapshot(id, at, blocks, reply) => {
-                    self.spawn_on(reply, async move |thread| thread.read_snapshot(id, at, blocks).await);
-                }
-                Request::ReadUnpinned(id, at, blocks, reply) => {
-                    self.spawn_on(reply, async move |thread| {
-                        Ok(thread.device(id)?.read_unpinned(at, blocks).await?)
-                    });
-                }
-                Request::Fill(id, block, filling, reply) => {
-                    self.spawn_on(reply, async move |thread| thread.fill(id, block, filling).await);
-                }
-                // Handled here, so that a slow disk or another queued change cannot delay it.
-                Request::StopVolumes(how_long, reply) => {
-                    if let Some(mirrored) = &self.mirrored {
-                        mirrored.node().stop_on_purpose(how_long);
-                    }
-                    answer(reply, Ok(()));
-                }
-                other => {
-                    if let Some(change) = self.handle_at_once(other) {
-                        // The queue stays open until this function returns.
-                        drop(changes.send(change).await);
-                    }
-                }
+        let reconciling = gemel_threads::spawn_local(self.clone().keep_reconciling());
+        let stopped = loop {
+            match requests.recv().await {
+                Some(Request::Stop(None, reply)) => break Some(reply),
+                Some(request) => self.handle(request),
+                None => break None,
             }
-        }
-        drop(changes);
+        };
         let stopping = async {
             if let Some(mirrored) = &self.mirrored {
                 mirrored.leave().await;
             }
-            let changed = changing.await.map_err(|_| EngineError::Ended);
-            changed.and(self.stop().await)
+            let _turn = self.changes.lock().await;
+            reconciling.abort();
+            self.stop().await;
         };
-        let result = tokio::select! {
-            result = stopping => result,
+        tokio::select! {
+            () = stopping => {}
             // Like a crash, this loses no acknowledged write.
             () = self.stays_starved() => {
                 tracing::warn!("the pool is not closed, because the file system that holds a disk is full");
-                Ok(())
             }
-        };
-        if let Some(reply) = stopped {
-            answer(reply, result);
         }
+        // The receiver is gone if the call was cancelled.
+        let _ = stopped.map(|reply| reply.send(Ok(())));
     }
 
     /// Completes when hosts have had their time to log out, and writes then keep waiting for space under the disks.
@@ -495,71 +397,8 @@ impl DataThread {
         }
     }
 
-    /// Handles a request in a background task.
-    fn spawn_request<T: 'static>(
-        &self,
-        reply: Reply<T>,
-        work: impl Future<Output = Result<T, EngineError>> + 'static,
-    ) {
-        gemel_threads::spawn_local(async move { answer(reply, work.await) });
-    }
-
-    /// The same for work that needs the data plane.
-    fn spawn_on<T: 'static>(
-        self: &Rc<Self>,
-        reply: Reply<T>,
-        work: impl AsyncFnOnce(Rc<Self>) -> Result<T, EngineError> + 'static,
-    ) {
-        let thread = self.clone();
-        self.spawn_request(reply, async move { work(thread).await });
-    }
-
-    /// Applies changes one at a time.
-    async fn change(self: Rc<Self>, mut queue: mpsc::Receiver<Request>) {
-        while let Some(request) = queue.recv().await {
-            match request {
-                Request::OpenVolume(spec, reply) => {
-                    let id = spec.id;
-                    let opened = self.volumes.open(vec![spec]).await;
-                    self.follower.follow_again(&[id].into());
-                    answer(reply, opened);
-                }
-                Request::PrepareGrowth(id, size, reply) => {
-                    answer(reply, self.follower.prepare_growth(id, size).await);
-                }
-                Request::DeleteVolume(id, reply) => {
-                    self.server.end_sessions_of(id).await;
-                    self.volumes.close(id).await;
-                    answer(reply, self.pool.delete_volume(id).await);
-                }
-                Request::ForcePrimary(id, reply) => {
-                    let forced = match &self.mirrored {
-                        Some(mirrored) => mirrored.node().force(id).await,
-                        None => Err(ForceRefused::Unknown),
-                    };
-                    answer(reply, forced.map_err(|error| EngineError::Failed(argument!(error))));
-                }
-                Request::ChangeDisks(change, reply) => {
-                    answer(reply, self.pool.change_disks(change).await);
-                }
-                Request::CheckDisks(change, reply) => {
-                    answer(reply, self.pool.check_disks(&change).await);
-                }
-                Request::ExpandPool(request, parity, reply) => {
-                    answer(reply, self.pool.expand(request, parity).await);
-                }
-                Request::CancelShrink(reply) => answer(reply, self.pool.cancel_shrink().await),
-                Request::ShrinkPool(slots, is_dry_run, reply) => {
-                    answer(reply, self.pool.shrink(&slots, is_dry_run).await);
-                }
-                // `serve` handles the others itself.
-                _ => {}
-            }
-        }
-    }
-
     /// Logs out initiators, waits for commands in progress, and closes the pool.
-    async fn stop(&self) -> Result<(), EngineError> {
+    async fn stop(&self) {
         if let Some(mirrored) = self.mirrored.clone() {
             // A command that waits for the other node must not block the shutdown.
             let timeout = self.drain_timeout;
@@ -573,31 +412,7 @@ impl DataThread {
             self.volumes.close(volume.id).await;
         }
         self.pool.close().await;
-        Ok(())
     }
-
-    fn report(&self, only: Option<VolumeId>) -> EngineReport {
-        let mut report = EngineReport {
-            engine: self.engine,
-            volumes: self.volumes.report(only),
-            pool: self.pool.report(),
-            performance: self.pool.performance(),
-            ..EngineReport::default()
-        };
-        report.performance.threads = self.thread_times.busy(self.pool.polled());
-        if let Some(mirrored) = &self.mirrored {
-            report.volumes.iter_mut().for_each(|volume| volume.part = mirrored.node().report(volume.id));
-            report.performance.mirror_latency = mirrored.node().mirror_latency();
-        }
-        report.mirror = self.connections.as_ref().map(|connections| connections.status().to_peer);
-        self.server.report(&mut report);
-        report
-    }
-}
-
-/// Sends a reply. The receiver is gone if the call was cancelled.
-fn answer<T>(reply: Reply<T>, result: Result<T, EngineError>) {
-    let _ = reply.send(result);
 }
 
 /// Destroys the keys of encrypted disks. Returns the number of erased disks, and the problems with the others.

@@ -45,12 +45,15 @@ impl Follower {
         }
     }
 
-    /// Ensures that added space reads as zeros, whichever node opens the volume with the larger size.
-    pub(super) async fn prepare_growth(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
+    /// Ensures that added space reads as zeros, whichever node opens the volume with the larger size. A volume that becomes
+    /// local needs the new version, because it opens only with one of its current epoch.
+    pub(super) async fn clear_beyond_end(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
         self.fit(id).await?;
         let device = self.volumes.get(id).and_then(|served| served.unit.device());
         let device = device.ok_or(EngineError::NoSuchVolume(id))?;
-        Ok(device.prepare_growth(size_bytes).await.map_err(|error| error.to_message())?)
+        device.prepare_growth(size_bytes).await.map_err(|error| error.to_message())?;
+        let (_, durable) = device.append_mark().ok_or(EngineError::NoSuchVolume(id))?;
+        Ok(durable.await.map_err(|error| error.to_message())?)
     }
 
     /// Fits the volumes whose records have changed, and tries again until all are done.

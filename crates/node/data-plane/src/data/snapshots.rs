@@ -6,15 +6,16 @@
 use std::time::Duration;
 
 use super::DataThread;
-use super::replica_records::recorded_coverage;
-use gemel_base::units::{BlockAddress, Version, VolumeId};
-use gemel_mirror::Coverage;
-use gemel_node::engine::{EngineError, InheritedCopy, VolumeSnapshot, WindowSpace};
+use futures::future::join_all;
+use gemel_base::units::{Version, VolumeId};
+use gemel_node::engine::{EngineError, NewPoint, VolumeSnapshot, WindowSpace};
 use gemel_pair::ServedStore;
 use gemel_store::Store;
 use gemel_store_api::outlook::room_for_window;
 use gemel_store_api::space::nearly_full_bytes;
-use gemel_store_api::{BlockWrite, INHERITED, LocalStore, SnapshotEntry};
+use gemel_store_api::{BlockWrite, LocalStore, SnapshotEntry};
+use gemel_volume::recovery_line::Candidate;
+use gemel_volume::snapshot::SnapshotKind;
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{GroupParticipant, PruneRule, RecoveryPoint, SnapshotError, Volume, take_group_snapshot};
 
@@ -52,26 +53,42 @@ impl DataThread {
         freed.await.map_err(|_| SnapshotError::TimedOut)?.map(drop)
     }
 
-    /// Drops a snapshot, unless it is protected.
+    /// Drops a snapshot, unless it is protected at the given time. Without a time, it must be set aside, and the other node is not
+    /// involved.
     pub(super) async fn drop_snapshot(
         &self,
         id: VolumeId,
         snapshot: Version,
-        now_unix_ms: u64,
+        now_unix_ms: Option<u64>,
     ) -> Result<(), EngineError> {
-        let _lock = self.snapshot_lock.lock().await;
-        let volume = self.unsuspended(id)?;
-        with_snapshot_timeout(volume.drop_snapshot(snapshot, now_unix_ms)).await
+        if let Some(now_unix_ms) = now_unix_ms {
+            let _lock = self.snapshot_lock.lock().await;
+            let volume = self.unsuspended(id)?;
+            return with_snapshot_timeout(volume.drop_snapshot(snapshot, now_unix_ms)).await;
+        }
+        // It may belong to the volume again.
+        if !self.pool.store().set_aside(id).iter().any(|kept| kept.version == snapshot) {
+            return Ok(());
+        }
+        let drop = vec![BlockWrite::SnapshotDropped { snapshot }];
+        let dropped = self.pool.store().start_append_at(id, self.pool.newest(id), drop);
+        Ok(dropped.map_err(SnapshotError::from)?.await.map_err(SnapshotError::from)?)
     }
 
     /// Takes a recovery point if one is due and there is enough space.
     pub(super) async fn take_recovery_point(
         &self,
         id: VolumeId,
-        due_unix_ms: Option<u64>,
+        point: NewPoint,
         cloned: &[Version],
     ) -> Result<WindowSpace, EngineError> {
         let (volume, store) = (self.with_window(id)?, self.pool.store());
+        let due_unix_ms = match point {
+            NewPoint::Due(unix_ms) => unix_ms,
+            NewPoint::Gap(absence) => {
+                return Ok(volume.begin_gap(absence, cloned).await.map(|()| WindowSpace::Sufficient)?);
+            }
+        };
         volume.expect_relief();
         if volume.take_want_of_space() {
             return Ok(WindowSpace::Exhausted);
@@ -139,9 +156,17 @@ impl DataThread {
         with_snapshot_timeout(volume.drop_recovery_points(rule, &needed)).await
     }
 
-    /// The recovery points in a volume's retention window, oldest first.
-    pub(super) fn recovery_points(&self, id: VolumeId) -> Result<Vec<RecoveryPoint>, EngineError> {
-        Ok(self.device(id)?.window().map_err(SnapshotError::from)?)
+    pub(super) async fn recovery_points(
+        &self,
+        id: VolumeId,
+        ending: Option<(Version, usize)>,
+    ) -> Result<(Vec<RecoveryPoint>, Vec<Candidate>), EngineError> {
+        Ok(match ending {
+            None => (self.device(id)?.window().map_err(SnapshotError::from)?, Vec::new()),
+            Some((newest, count)) => {
+                (Vec::new(), with_snapshot_timeout(self.with_window(id)?.candidates(newest, count)).await?)
+            }
+        })
     }
 
     /// Rolls a volume back to a snapshot and notifies its initiators. Returns the snapshot of the previous state.
@@ -163,12 +188,32 @@ impl DataThread {
         Ok(VolumeSnapshot { volume: id, version: rolled_back?, record: before })
     }
 
-    /// The snapshots of a volume, ascending.
-    pub(super) async fn snapshots(&self, id: VolumeId) -> Result<Vec<VolumeSnapshot>, EngineError> {
+    /// The snapshots of a volume, ascending, with the space that can be measured within `timeout`.
+    pub(super) async fn snapshots(
+        &self,
+        id: VolumeId,
+        timeout: Option<Duration>,
+    ) -> Result<Vec<(VolumeSnapshot, Option<u64>)>, EngineError> {
         let volume = self.device(id)?;
-        let snapshots = with_snapshot_timeout(volume.snapshots()).await?;
-        let snapshots = snapshots.into_iter();
-        Ok(snapshots.map(|(version, record)| VolumeSnapshot { volume: id, version, record }).collect())
+        let (stored, mut listed) = (with_snapshot_timeout(volume.snapshots()).await?, Vec::new());
+        let deadline = timeout.map(|timeout| tokio::time::Instant::now() + timeout);
+        self.follower.prepare_snapshot(&volume);
+        for (version, record) in stored {
+            let mut bytes = None;
+            if let Some(deadline) = deadline.filter(|_| !matches!(record.kind, SnapshotKind::Rollback { .. }))
+            {
+                let dropped = volume.dropped_with(version).unwrap_or_else(|_| vec![version]);
+                let each = join_all(
+                    dropped.into_iter().map(|snapshot| self.snapshot_space.measure(volume.clone(), snapshot)),
+                );
+                bytes = tokio::time::timeout_at(deadline, each)
+                    .await
+                    .ok()
+                    .and_then(|each| each.into_iter().sum());
+            }
+            listed.push((VolumeSnapshot { volume: id, version, record }, bytes));
+        }
+        Ok(listed)
     }
 
     /// The snapshots of a volume that the pool has set aside.
@@ -178,34 +223,6 @@ impl DataThread {
             Some(VolumeSnapshot { volume: id, version, record: SnapshotRecord::decode_aside(&record)? })
         };
         aside.filter_map(decoded).collect()
-    }
-
-    /// Drops a snapshot that was set aside. The other node is not involved.
-    pub(super) async fn drop_set_aside(&self, id: VolumeId, snapshot: Version) -> Result<(), EngineError> {
-        // It may belong to the volume again.
-        if !self.pool.store().set_aside(id).iter().any(|kept| kept.version == snapshot) {
-            return Ok(());
-        }
-        let drop = vec![BlockWrite::SnapshotDropped { snapshot }];
-        let dropped = self.pool.store().start_append_at(id, self.pool.newest(id), drop);
-        Ok(dropped.map_err(SnapshotError::from)?.await.map_err(SnapshotError::from)?)
-    }
-
-    /// Copies the next part of what a clone inherits. Each node does this in its own pool.
-    pub(super) async fn copy_inherited(&self, id: VolumeId, from: u64) -> Result<InheritedCopy, EngineError> {
-        let is_mirrored = self.mirrored.as_ref().is_some_and(|mirrored| mirrored.is_mirrored(id));
-        if is_mirrored && recorded_coverage(&self.pool, id) != Coverage::Whole {
-            return Ok(InheritedCopy::NotReady);
-        }
-        if self.pool.newest(id) <= INHERITED {
-            // Otherwise the copies would become the newest version, and the replicas would seem to differ.
-            if let Ok(volume) = self.device(id) {
-                drop(volume.append_mark());
-            }
-            return Ok(InheritedCopy::NotReady);
-        }
-        let next = self.pool.copy_inherited(id, BlockAddress(from)).await?;
-        Ok(next.map_or(InheritedCopy::Done, |next| InheritedCopy::ContinueAt(next.0)))
     }
 
     /// A volume that this node serves.

@@ -17,11 +17,13 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::ControlState;
+use gemel_message::ToMessage;
 use gemel_message::{Message, message};
 use gemel_mirror::Coverage;
+use gemel_node::control_requests::NewEpoch;
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
+use gemel_node::engine::ReportScope;
 use gemel_node::engine::{EngineError, VolumeReport, VolumeSpec};
-use gemel_node::event_log::EventReporter;
 use gemel_pair::ServedStore;
 use gemel_scsi::asymmetric_access::AccessAuthority;
 use gemel_scsi::chunk_semaphore::ChunkSemaphore;
@@ -70,7 +72,7 @@ pub struct Volumes {
     runtime: RuntimeHandle,
     buffers: BufferPool,
     access: Rc<Access>,
-    control: ControlHandle,
+    pub(super) control: ControlHandle,
     /// The pool usage at which hosts are warned.
     soft_threshold_percent: u64,
     chunks: ChunkSemaphore,
@@ -110,66 +112,38 @@ impl Volumes {
         })
     }
 
-    /// Opens existing volumes. A volume that cannot be opened is reported and stays offline; the others are served.
-    pub(crate) async fn open_known(
-        self: &Rc<Self>,
-        specs: Vec<VolumeSpec>,
-        events: &EventReporter,
-    ) -> Result<(), EngineError> {
-        let mut usable = Vec::new();
+    /// Opens local volumes and serves them. Returns the names of those that have failed, with the reasons.
+    pub(super) async fn open(self: &Rc<Self>, specs: Vec<VolumeSpec>) -> Vec<(String, Message)> {
+        let (mut opened, mut failures) = (Vec::new(), Vec::new());
         for spec in specs {
             match self.open_in_pool(&spec).await {
-                Ok(first_sequence) => usable.push((spec, first_sequence)),
-                Err(error) => {
-                    let message = message!("volume-open-failed", volume = spec.name, error);
-                    events.log_error("volume-offline", message, &[]);
-                }
+                Ok(first_sequence) => opened.push((spec, first_sequence)),
+                Err(error) => failures.push((spec.name, error.to_message())),
             }
         }
-        for (spec, epoch, first_sequence) in self.begin_epochs(usable).await? {
+        let first_sequences = Vec::from_iter(opened.iter().map(|(spec, first)| (spec.id, *first)));
+        let epochs = self.control.ask(|reply| ControlRequest::BeginEpochs(first_sequences, reply)).await;
+        for (index, (spec, first_sequence)) in opened.into_iter().enumerate() {
             let name = spec.name.clone();
-            if let Err(error) = self.serve(spec, epoch, first_sequence).await {
-                events.log_error("volume-offline", message!("volume-open-failed", volume = name, error), &[]);
-            }
+            let served = async {
+                let NewEpoch { number, reservations } =
+                    epochs.as_ref().map_err(Message::clone)?[index].clone();
+                self.serve(VolumeSpec { reservations, ..spec }, number, first_sequence).await
+            };
+            failures.extend(served.await.err().map(|error| (name, error.to_message())));
         }
-        Ok(())
-    }
-
-    /// Opens volumes and serves them.
-    pub(super) async fn open(self: &Rc<Self>, specs: Vec<VolumeSpec>) -> Result<(), EngineError> {
-        let mut opened = Vec::new();
-        for spec in specs {
-            self.until_not_mirrored(spec.id).await?;
-            let first_sequence = self.open_in_pool(&spec).await?;
-            opened.push((spec, first_sequence));
-        }
-        for (spec, epoch, first_sequence) in self.begin_epochs(opened).await? {
-            self.serve(spec, epoch, first_sequence).await?;
-        }
-        Ok(())
+        failures
     }
 
     /// Returns the first sequence number for the volume's writes.
     async fn open_in_pool(&self, spec: &VolumeSpec) -> Result<u64, EngineError> {
+        self.until_not_mirrored(spec.id).await?;
+        // Otherwise each attempt would begin an epoch.
+        saved_reservations(spec)?;
         self.pool.check_label(spec.id, &spec.label)?;
         let first_sequence = self.pool.open_volume(spec.id, spec.is_new, spec.origin).await?;
         self.pool.set_label(spec.id, spec.label.clone()).await?;
         Ok(first_sequence)
-    }
-
-    /// Begins a new epoch for each volume, and returns the volumes with their epochs.
-    async fn begin_epochs(
-        &self,
-        volumes: Vec<(VolumeSpec, u64)>,
-    ) -> Result<Vec<(VolumeSpec, u32, u64)>, EngineError> {
-        let first_sequences: Vec<_> = volumes.iter().map(|(spec, first)| (spec.id, *first)).collect();
-        let begin = |reply| ControlRequest::BeginEpochs(first_sequences, reply);
-        let epochs = self.control.ask(begin).await?;
-        let volumes = volumes.into_iter().zip(epochs);
-        let begun = volumes.map(|((spec, first_sequence), epoch)| {
-            (VolumeSpec { reservations: epoch.reservations, ..spec }, epoch.number, first_sequence)
-        });
-        Ok(begun.collect())
     }
 
     async fn serve(
@@ -335,12 +309,6 @@ impl Volumes {
         }
     }
 
-    /// Frees the space of a volume that was deleted before the last stop.
-    pub async fn purge(&self, id: VolumeId) -> Result<(), EngineError> {
-        self.pool.delete_volume(id).await?;
-        self.control.ask(|reply| ControlRequest::VolumePurged(id, reply)).await.map_err(EngineError::Failed)
-    }
-
     /// The volume with this number.
     pub fn get(&self, id: VolumeId) -> Option<Rc<ServedVolume>> {
         self.served.borrow().get(&id).cloned()
@@ -355,8 +323,15 @@ impl Volumes {
         self.served.borrow().values().cloned().collect()
     }
 
-    /// The status of each volume, or of `only` one, without session counts.
-    pub(super) fn report(&self, only: Option<VolumeId>) -> Vec<VolumeReport> {
+    /// The served volumes that are being rolled back.
+    pub(super) fn rolling_back(&self) -> Vec<Rc<Volume<ServedStore<Store>>>> {
+        let served = self.served.borrow();
+        let devices = served.values().filter_map(|served| served.unit.device());
+        devices.filter(|volume| volume.rollback_progress().is_some()).collect()
+    }
+
+    /// The status of volumes, without session counts.
+    pub(super) fn report(&self, scope: ReportScope) -> Vec<VolumeReport> {
         let report = |served: &Rc<ServedVolume>| {
             let device = served.unit.device();
             let summary = self.pool.store().snapshot_summary(served.id);
@@ -373,15 +348,22 @@ impl Volumes {
                 moments: summary.moment_count as u64,
                 kept_since_unix_ms: device.as_ref().map_or(stored, |device| device.kept_since(stored)),
                 snapshot_bytes: self.pool.store().volume_snapshot_bytes(served.id),
-                rollback: device.as_ref().and_then(|device| device.rollback_progress()),
+                rollback: device.as_ref().and_then(|device| device.rollback_status()),
+                source: self
+                    .pool
+                    .store()
+                    .source_link(served.id)
+                    .map(|link| (link, self.pool.store().has_source(served.id))),
+                is_local: self.is_local(served.id),
                 part: None,
                 reserved_by: served.unit.reserved_by(),
                 statistics: device.map(|device| device.statistics()).unwrap_or_default(),
             }
         };
-        match only {
-            Some(id) => self.get(id).iter().map(report).collect(),
-            None => self.served.borrow().values().map(report).collect(),
+        match scope {
+            ReportScope::None => Vec::new(),
+            ReportScope::One(id) => self.get(id).iter().map(report).collect(),
+            ReportScope::All => self.served.borrow().values().map(report).collect(),
         }
     }
 }

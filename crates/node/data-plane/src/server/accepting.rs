@@ -33,7 +33,7 @@ impl Server {
     ) {
         let server = self.clone();
         self.listeners.borrow_mut().push(gemel_threads::spawn_local(async move {
-            let listener = listener.opened(&server.faults).await;
+            let listener = listener.opened(&server.errors).await;
             loop {
                 match listener.accept().await {
                     Ok((stream, peer)) => match server

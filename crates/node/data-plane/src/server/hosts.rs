@@ -69,7 +69,7 @@ impl Hosts {
         SessionsReport {
             sessions: self.sessions.borrow().iter().map(report).collect(),
             redirected: self.redirected.take().into_iter().collect(),
-            turned_away: Vec::new(),
+            ..SessionsReport::default()
         }
     }
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use tokio::net::TcpListener;
 
-use gemel_node::faults::Faults;
+use gemel_node::last_errors::LastErrors;
 use gemel_service::listen::{ListenError, listen};
 
 /// A portal's socket, which may not be open yet.
@@ -17,13 +17,13 @@ pub(super) struct Listener {
 
 impl Listener {
     /// Waits until the socket is open.
-    pub(super) async fn opened(self, faults: &Faults) -> TcpListener {
+    pub(super) async fn opened(self, errors: &LastErrors) -> TcpListener {
         let Self { address, names: (what, key), first_attempt } = self;
         let register = move |socket| {
             TcpListener::from_std(socket).map_err(|source| ListenError::Other { address, what, key, source })
         };
         let attempt = move || listen(address, what, key).and_then(register);
-        faults.retry(&format!("{key} {address}"), first_attempt.and_then(register), attempt).await
+        errors.retry(&format!("{key} {address}"), first_attempt.and_then(register), attempt).await
     }
 }
 

@@ -65,7 +65,7 @@ use gemel_iscsi::settings::TargetSettings;
 use gemel_node::config::{Config, IscsiConfig};
 use gemel_node::engine::EngineReport;
 use gemel_node::event_log::EventReporter;
-use gemel_node::faults::Faults;
+use gemel_node::last_errors::LastErrors;
 use gemel_node::sessions::{LoadReport, SessionReport, SessionsReport, Validity};
 use gemel_nvme::queue::Controllers;
 use gemel_scsi::identity::TargetPort;
@@ -126,7 +126,7 @@ pub struct Server {
     discovering: RefCell<Shares<ConnectionId>>,
     portals: RefCell<Vec<SocketAddr>>,
     listeners: RefCell<Vec<JoinHandle<()>>>,
-    faults: Faults,
+    errors: LastErrors,
     /// Notified whenever a connection ends.
     connection_ended: Rc<Notify>,
     /// Sockets of connections that have ended.
@@ -162,7 +162,7 @@ impl Server {
         let settings = settings(config);
         let max_sessions = usize::try_from(max_sessions(config, available_bytes())).unwrap_or(usize::MAX);
         let max_logins = usize::try_from(config.iscsi.max_logins_in_progress.get()).unwrap_or(usize::MAX);
-        let faults = events.faults().clone();
+        let errors = events.last_errors().clone();
         let refusals = Rc::new(Refusals::new(events, runtime.clone()));
         Rc::new(Self {
             config: config.iscsi.clone(),
@@ -185,7 +185,7 @@ impl Server {
             discovering: RefCell::new(Shares::new(MAX_DISCOVERIES)),
             portals: RefCell::default(),
             listeners: RefCell::default(),
-            faults,
+            errors,
             connection_ended: Rc::default(),
             lingering: Lingering::default(),
             is_stopping: Cell::new(false),
@@ -355,7 +355,7 @@ impl Server {
     /// The sessions of hosts.
     pub fn sessions(&self) -> SessionsReport {
         SessionsReport {
-            turned_away: self.refusals.turned_away(),
+            refused: self.refusals.turned_away(),
             ..self.hosts.report(|id, initiator| self.validity(id, initiator))
         }
     }

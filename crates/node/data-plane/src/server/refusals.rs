@@ -5,7 +5,7 @@
 //! rejection.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use gemel_iscsi::pdu::login::LoginStatus;
 use gemel_message::{Message, argument, message};
 use gemel_node::engine::ChapRule;
 use gemel_node::event_log::EventReporter;
+use gemel_node::sessions::RefusedLogin;
 
 /// Reports rejected logins.
 pub struct Refusals {
@@ -25,10 +26,13 @@ pub struct Refusals {
     pace: RefCell<RateLimit>,
     /// Recently rejected initiators, newest last.
     initiators: RefCell<VecDeque<String>>,
-    /// The logins that a limit has turned away and that have not succeeded since, by initiator and target.
-    turned_away: RefCell<BTreeMap<(String, String), Instant>>,
+    /// By initiator and target, for the logins that have not succeeded since.
+    turned_away: RefCell<BTreeMap<(String, String), LastRefusal>>,
     takeovers: RefCell<Takeovers>,
 }
+
+/// Its time and cause, and the number of refusals.
+type LastRefusal = (Instant, Cause, u32);
 
 /// Why a host is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,12 +76,18 @@ impl Refusals {
         if matches!(cause, Cause::NoTarget | Cause::NotMember) && self.is_starting() {
             return;
         }
-        if matches!(cause, Cause::TooManySessions | Cause::TooManyPaths) && !target.is_empty() {
+        if !matches!(cause, Cause::NotAllowed(_) | Cause::NoTarget | Cause::NotMember | Cause::Fault(_))
+            && !target.is_empty()
+        {
             let mut turned_away = self.turned_away.borrow_mut();
             let login = (initiator.to_owned(), target.to_owned());
-            if turned_away.len() < MAX_TURNED_AWAY || turned_away.contains_key(&login) {
-                turned_away.insert(login, self.runtime.now());
+            let count = turned_away.remove(&login).map_or(0, |(.., count)| count).saturating_add(1);
+            if turned_away.len() >= MAX_TURNED_AWAY {
+                // A flood of names leaves those that keep trying.
+                let rarest = turned_away.values().map(|(.., count)| *count).min();
+                turned_away.retain(|_, (.., count)| Some(*count) > rarest);
             }
+            turned_away.insert(login, (self.runtime.now(), cause.clone(), count));
         }
         let (reason, action) = cause.explain(initiator);
         let Some(is_last) = self.admit(initiator, &format!("{target} {reason}")) else { return };
@@ -121,11 +131,15 @@ impl Refusals {
         self.turned_away.borrow_mut().remove(&(initiator.to_string(), target.to_string()));
     }
 
-    /// The initiators that a limit has turned away recently.
-    pub(crate) fn turned_away(&self) -> Vec<String> {
-        let mut turned_away = self.turned_away.borrow_mut();
-        turned_away.retain(|_, at| self.runtime.now().since(*at) < TURNED_AWAY_TIME);
-        BTreeSet::from_iter(turned_away.keys().map(|(initiator, _)| initiator)).into_iter().cloned().collect()
+    /// The logins that have recently been refused for a limit or for their credentials.
+    pub(crate) fn turned_away(&self) -> Vec<RefusedLogin> {
+        let (mut turned_away, now) = (self.turned_away.borrow_mut(), self.runtime.now());
+        turned_away.retain(|_, (at, ..)| now.since(*at) < TURNED_AWAY_TIME);
+        Vec::from_iter(turned_away.iter().map(|((initiator, _), (at, cause, count))| {
+            let is_limit = matches!(cause, Cause::TooManySessions | Cause::TooManyPaths);
+            let reason = (!is_limit).then(|| cause.explain(initiator).into());
+            RefusedLogin { initiator: initiator.clone(), reason, count: *count, age: now.since(*at) }
+        }))
     }
 
     /// Reports a discovery at `portal` that returned no targets.

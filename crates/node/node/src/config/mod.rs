@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_example_is_a_configuration_and_shows_the_defaults() {
+    fn the_documented_example_is_a_configuration_and_shows_the_delast_errors() {
         let shown = parse(include_str!("../../../../../deploy/gemeld.toml")).unwrap();
         let smallest = parse(SMALLEST).unwrap();
         assert_eq!(shown.state_dir, smallest.state_dir);
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_ups_section_is_valid_and_shows_the_defaults() {
+    fn the_documented_ups_section_is_valid_and_shows_the_delast_errors() {
         let example = include_str!("../../../../../deploy/gemeld.toml");
         let (_, ups) = example.split_once("# [ups]\n").unwrap();
         let lines = ups.lines().map_while(|line| line.strip_prefix('#')).map(str::trim_start);

@@ -88,6 +88,11 @@ impl Store {
         SourceLink::of_origin((parent.volume, parent.at))
     }
 
+    /// Whether a volume has been given the disk that it is migrated from.
+    pub fn has_source(&self, volume: VolumeId) -> bool {
+        self.parts().reader.source_of(volume).is_some()
+    }
+
     /// Sets the disk from which a volume's uncopied blocks are read.
     pub fn attach_source(&self, volume: VolumeId, source: Option<Rc<dyn ForeignDisk>>) {
         let sources = &self.parts().reader.sources;

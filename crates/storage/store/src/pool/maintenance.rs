@@ -203,7 +203,9 @@ impl Store {
 
     /// The use of the fast tier, if the pool has one.
     pub fn fast_tier(&self) -> Option<FastTierReport> {
-        self.parts.tiering.fast_tier()
+        self.parts
+            .tiering
+            .fast_tier(|id| self.volume_used_bytes(id).saturating_sub(self.volume_saved_bytes(id)))
     }
 
     /// Sets whether reads check more than the CRC of a block without a keyed checksum, which takes a read on every disk. By

@@ -16,8 +16,7 @@ use gemel_cluster::state::migration::{Decision, MigrationCommand, Phase};
 use gemel_cluster::state::volume::Redundancy;
 use gemel_jobs::{Board, JobKind, Pace, Remedy};
 use gemel_migration::Copies;
-use gemel_model::conditions::Observations;
-use gemel_model::conditions::troubles::Trouble;
+use gemel_model::observations::Observations;
 use gemel_store_api::StoreError;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -335,11 +334,16 @@ fn alerts(cluster: &Cluster, boards: &mut [Board; 2]) -> Vec<Remedy> {
         let Some(data) = cluster.incarnation(node).and_then(|node| node.data()) else { continue };
         let state = cluster.newest_state.borrow();
         board.observe(&state, data.jobs(), now);
-        let mut troubles = Trouble::of_jobs(&state, board, &data.progress, now);
         let migrations = board.jobs().filter(|job| job.id.kind == JobKind::Migration);
-        troubles.extend(migrations.cloned().filter_map(Trouble::of_migration));
-        let observed = Observations { troubles, ..Default::default() };
-        let alerts = crate::jobs::alerts(&state, &data.name, 0, &observed, |volume| data.node.report(volume));
+        let groups = gemel_jobs::group_rollback::jobs(&state, &data.progress);
+        let observed = Observations {
+            board: board.clone(),
+            board_time: now,
+            migrations: migrations.map(|job| (job.clone(), false)).collect(),
+            group_rollbacks: groups.map(|job| (job, Default::default())).collect(),
+            ..Default::default()
+        };
+        let alerts = crate::jobs::alerts(&state, &data.name, 0, observed, |volume| data.node.report(volume));
         remedies.extend(board.jobs().filter_map(|job| {
             let remedy = board.stall(job.id, now).map(|(_, wait)| wait).or(job.wait.as_ref())?.remedy;
             let advises = |(kind, action): &(String, String)| match remedy {

@@ -21,12 +21,6 @@ use crate::view::{View, Volume};
 
 /// The signatures of faults that are not fixed yet. Walks count them, and do not fail.
 pub const TOLERATED: &[&str] = &[
-    // The dry run succeeds, and the command is refused.
-    "prediction/refusal-not-announced/cluster-shutdown",
-    "prediction/refusal-not-announced/replication-promote",
-    "prediction/refusal-not-announced/replication-reverse",
-    // The same, because a transfer has changed the record meanwhile.
-    "prediction/refusal-not-announced/replication-add",
     // A failback brings the third site's schedule, which deletes the main site's snapshots.
     "protection/fewer-snapshots-than-asked",
     // A policy that is not consistent has snapshots of one name and different instants, which are restored as a group.
@@ -39,14 +33,6 @@ pub const TOLERATED: &[&str] = &[
     "restore/promotion-without-a-point",
     // A consistent policy's volumes are in different replication groups.
     "truth/group-replicated-apart",
-    // The check `paths` is ok while a host that has a volume is turned away.
-    "truth/paths-ok-while-host-refused",
-    // A volume of the fast tier lies on the capacity disks, and nothing says so.
-    "truth/pinned-volume-spills-silently",
-    // A node that cannot write its Raft log calls the other node's volumes offline.
-    "truth/served-volume-called-offline",
-    // `job wait` ends with an earlier transfer than the requested one.
-    "truth/wait-ends-before-transfer",
 ];
 
 #[derive(Clone, Debug)]

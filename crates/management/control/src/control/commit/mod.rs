@@ -156,7 +156,7 @@ impl Commits {
 
     /// An empty plan, with the facts that this node has without asking.
     pub(crate) fn begin(&self, caller: Caller) -> Plan {
-        let mut facts = Facts::new(self.core.state(), now_ms());
+        let mut facts = Facts::new(self.core.state(), self.core.node.clone(), now_ms());
         facts.is_linked = self.core.are_all_reachable();
         let (name, is_in_pair) = (self.core.node.clone(), self.core.quorum().is_some());
         let mut plan = Plan::new(
@@ -189,7 +189,7 @@ impl Commits {
             Some(review @ Review { is_dry_run: true, .. }) => {
                 // A real change is checked while it is made.
                 if let Some(PoolAction::Disks(change)) = plan.pool_action() {
-                    self.data_plane.ask(|reply| Request::CheckDisks(change.clone(), reply)).await?;
+                    self.data_plane.ask(|reply| Request::ChangeDisks(change.clone(), true, reply)).await?;
                 }
                 return self.assess(plan, review).await.map(|()| Vec::new());
             }
@@ -221,7 +221,7 @@ impl Commits {
     async fn change_pool(&self, action: PoolAction) -> Result<(), Refusal> {
         match action {
             PoolAction::Disks(change) => {
-                self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await?
+                self.data_plane.ask(|reply| Request::ChangeDisks(change, false, reply)).await?
             }
             PoolAction::Compress => {
                 self.data_plane.catch_up().await?;
@@ -232,7 +232,7 @@ impl Commits {
                 self.core.set_ending(gemel_jobs::JobKind::Shrink, self.core.node.as_str(), "done");
             }
             PoolAction::CancelShrink => {
-                self.data_plane.ask(Request::CancelShrink).await?;
+                self.data_plane.ask(|reply| Request::ShrinkPool(Vec::new(), false, reply)).await?;
                 self.core.set_ending(gemel_jobs::JobKind::Shrink, self.core.node.as_str(), "cancelled");
             }
         }
@@ -298,7 +298,7 @@ impl Commits {
 
     async fn await_pool(&self, plan: &Plan) -> Result<(), Refusal> {
         let Err(refusal) = self.data_plane.store_labels(plan.awaited_volumes()).await else { return Ok(()) };
-        match self.data_plane.ask(Request::FreeSpace).await {
+        match self.data_plane.headroom().await {
             // An offline pool follows the records when it is opened.
             Ok(None) => Ok(()),
             // In no category that makes a caller repeat the request.

@@ -11,12 +11,11 @@ use crate::control::Refusal;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Rejection;
-use gemel_cluster::state::recovery::StoredVolume;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::message;
+use gemel_model::conditions::found::FoundVolume;
+use gemel_node::engine::ReportScope;
 use gemel_node::engine::{EngineError, EngineReport, ExpandRequest, ExpansionPlan, Request, VolumeSnapshot};
-use gemel_node::internal_requests::PoolOutlook;
 use gemel_plan::questions::Pool;
 use gemel_volume::snapshot::SnapshotRecord;
 
@@ -36,15 +35,11 @@ impl Pool for Commits {
     }
 
     async fn report_with_deleted(&self) -> Result<Arc<EngineReport>, Refusal> {
-        Ok(self.data_plane.ask(Request::Report).await?.into())
-    }
-
-    async fn outlook(&self) -> Result<Arc<PoolOutlook>, Refusal> {
-        Ok(self.data_plane.ask_outlook().await?.into())
+        Ok(self.data_plane.raw_report(ReportScope::All).await?.into())
     }
 
     async fn await_inventory(&self) -> Result<(), Refusal> {
-        self.inventory.reconcile().await
+        self.inventory.until_reported().await
     }
 
     async fn failing_disks(&self) -> Result<BTreeSet<String>, Refusal> {
@@ -64,7 +59,7 @@ impl Pool for Commits {
     }
 
     async fn free_bytes(&self) -> Result<Option<u64>, Refusal> {
-        Ok(self.data_plane.ask(Request::FreeSpace).await?.map(|room| room.free_bytes))
+        Ok(self.data_plane.headroom().await?.map(|room| room.free_bytes))
     }
 
     async fn is_short_of_space(&self) -> Result<bool, Refusal> {
@@ -82,7 +77,7 @@ impl Pool for Commits {
     async fn stored_snapshots(&self, id: VolumeId) -> Result<Vec<SnapshotRecord>, Refusal> {
         readable(
             &self.record(id)?.name,
-            &self.data_plane.ask(|reply| Request::SnapshotRecords(id, reply)).await?,
+            &self.data_plane.raw_report(ReportScope::One(id)).await?.snapshot_records,
         )
     }
 
@@ -113,20 +108,12 @@ impl Pool for Commits {
         })
     }
 
-    async fn found_volumes(&self) -> Result<Vec<(VolumeId, StoredVolume)>, Refusal> {
+    async fn found_volumes(&self) -> Result<Vec<FoundVolume>, Refusal> {
         Ok(self.inventory.unadopted(&self.core.state()))
     }
 
-    async fn data_end(&self, volume: VolumeId) -> Result<u64, Refusal> {
-        Ok(self.data_plane.ask(|reply| Request::DataEnd(volume, reply)).await?)
-    }
-
-    async fn stored_settings(&self, volume: VolumeId) -> Result<VolumeSettings, Refusal> {
-        Ok(self.data_plane.ask(|reply| Request::StoredSettings(volume, reply)).await?)
-    }
-
-    async fn prepare_growth(&self, id: VolumeId, size_bytes: u64) -> Result<(), Refusal> {
-        match self.data_plane.ask(|reply| Request::PrepareGrowth(id, size_bytes, reply)).await {
+    async fn clear_beyond_end(&self, id: VolumeId, size_bytes: u64, _: u32) -> Result<(), Refusal> {
+        match self.data_plane.ask(|reply| Request::ClearBeyondEnd(id, size_bytes, reply)).await {
             // It is being opened, or closed for a move.
             Err(EngineError::NoSuchVolume(_)) => Err(Refusal::Elsewhere(message!(
                 "volume-temporarily-not-served",
@@ -134,10 +121,6 @@ impl Pool for Commits {
             ))),
             prepared => Ok(prepared?),
         }
-    }
-
-    async fn mark(&self, volume: VolumeId, _: u32) -> Result<(), Refusal> {
-        Ok(self.data_plane.ask(|reply| Request::Mark(volume, reply)).await?)
     }
 
     async fn take_clone_snapshot(

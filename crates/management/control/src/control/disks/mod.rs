@@ -17,7 +17,6 @@ use crate::pool_watch::Forecast;
 use gemel_base::sync::Mutex;
 use gemel_message::{Message, message};
 use gemel_model::conditions::replaced_by;
-use gemel_model::conditions::troubles::Trouble;
 use gemel_node::engine::{DiskChange, DiskReport, DiskState, PoolReport, RebuildReport, Request};
 use gemel_plan::disks::ChangedDisk;
 use gemel_rpc::management as messages;
@@ -28,7 +27,7 @@ pub struct Disks {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
     /// What the devices last reported.
-    disk_health: Mutex<HealthByPath>,
+    pub(super) disk_health: Mutex<HealthByPath>,
     forecast: Mutex<Option<Forecast>>,
 }
 
@@ -63,24 +62,6 @@ impl Disks {
         checked.map_err(|error| Refusal::Broken(Message::plain(error)))?.map_err(Refusal::Impossible)
     }
 
-    /// The disks in use that are failing, or whose health is unknown.
-    pub(super) fn troubles(&self, pool: &PoolReport) -> Vec<Trouble> {
-        let failing = pool.disks.iter().filter_map(|disk| match self.health_of(disk)? {
-            Health::Failing(detail) => Some(Trouble::DiskFailing(disk.id.clone(), detail)),
-            _ => None,
-        });
-        // Notices are listed without a report of the pool.
-        let known = self.disk_health.lock().clone();
-        let unknown = known.into_iter().filter_map(|(path, health)| match health {
-            Health::Unknown(cause) => Some((path, cause)),
-            _ => None,
-        });
-        let (paths, causes): (Vec<_>, Vec<_>) = unknown.unzip();
-        failing
-            .chain(causes.into_iter().next().map(|cause| Trouble::DiskHealthUnknown(paths, cause)))
-            .collect()
-    }
-
     /// Has a spare replace a failing disk. If that `is_read`, it stays in service until the spare is complete. Returns whether the
     /// replacement has begun.
     pub(crate) async fn retire_disk(&self, disk: &DiskReport, reason: &Message, is_read: bool) -> bool {
@@ -89,7 +70,7 @@ impl Disks {
         let why = message!("disk-retired-reason", reason);
         let change = DiskChange::Retire { disk: id.clone(), reason: why, is_read };
         let evidence = [("disk", id.clone()), ("path", path.clone()), ("detail", reason.to_string())];
-        let retired = self.data_plane.ask(|reply| Request::ChangeDisks(change, reply)).await;
+        let retired = self.data_plane.ask(|reply| Request::ChangeDisks(change, false, reply)).await;
         match &retired {
             Ok(()) => self.core.events.log_warning(
                 "disk-retired",

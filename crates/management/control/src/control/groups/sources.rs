@@ -13,7 +13,6 @@ use gemel_cluster::state::Rejection;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::GroupRequest;
 use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_plan::groups::Source;
 use gemel_rpc::management::{GetGroupSourcesRequest, GroupPoint, GroupSource, GroupSources};
@@ -130,8 +129,8 @@ impl Groups {
             return Ok(vec![Candidate { version, taken_unix_ms, ..Candidate::default() }]);
         };
         let count = (MAX_POINTS / wanted.volume_ids.len()).min(MAX_POINTS_OF_VOLUME);
-        let list = |reply| Request::Group(GroupRequest::Candidates(id, version, count, reply));
-        let points = self.data_plane.ask(list).await.map_err(|error| refusal(volume, "", error))?;
+        let list = |reply| Request::RecoveryPoints(id, Some((version, count)), reply);
+        let (_, points) = self.data_plane.ask(list).await.map_err(|error| refusal(volume, "", error))?;
         if points.last().is_some_and(|last| last.version == version) {
             Ok(points)
         } else {

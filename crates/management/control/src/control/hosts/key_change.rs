@@ -1,7 +1,6 @@
 //! Changes of the credentials of connected hosts ([`gemel_cluster::state::former_chap`]).
 //!
 //! Guarantees: a node confirms a change only when the host has as many sessions there as before, all with the new credentials.
-//! An alert names each host that uses other credentials than its present ones, or still may.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +8,10 @@ use super::Hosts;
 use crate::control::Refusal;
 use crate::control::core::clamp;
 use gemel_cluster::name::NodeName;
+use gemel_cluster::state::Command;
 use gemel_cluster::state::former_chap::FormerChapCommand;
 use gemel_cluster::state::host::HostCommand;
-use gemel_cluster::state::{Command, ControlState};
 use gemel_message::message;
-use gemel_model::conditions::MAX_HOST_ALERTS;
-use gemel_model::conditions::troubles::Trouble;
 use gemel_node::sessions::Validity;
 
 impl Hosts {
@@ -47,19 +44,6 @@ impl Hosts {
             }
         }
         Ok(())
-    }
-
-    /// The hosts that have not moved to their present credentials on this node.
-    pub(super) fn outdated_keys(&self, state: &ControlState) -> Vec<Trouble> {
-        let (node, outdated) = (&self.core.node, self.known_hosts.lock().outdated.clone());
-        let awaited = state.former_chap().iter().filter(|(initiator, former)| {
-            former.awaited.contains_key(node) && !outdated.contains_key(initiator.as_str())
-        });
-        let awaited = awaited.map(|(initiator, _)| (initiator.as_str(), Validity::Current));
-        let trouble =
-            |(initiator, validity): (&str, Validity)| Trouble::HostKey(initiator.to_owned(), validity);
-        let connected = outdated.iter().map(|(initiator, validity)| (initiator.as_str(), *validity));
-        connected.chain(awaited).take(MAX_HOST_ALERTS).map(trouble).collect()
     }
 
     /// The number of each initiator's sessions on each node. A node that does not answer is taken to have as many as this one.

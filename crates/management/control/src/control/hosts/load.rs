@@ -38,7 +38,8 @@ impl Hosts {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         loop {
             let missed_seconds = ticks.tick().await.elapsed().as_secs();
-            let load = self.data_plane.ask(Request::TakeLoad).await.unwrap_or_default();
+            let load =
+                self.data_plane.ask(|reply| Request::Sessions(true, reply)).await.unwrap_or_default().load;
             let mut history = self.load_history.lock();
             history.skip(missed_seconds);
             history.push(load);

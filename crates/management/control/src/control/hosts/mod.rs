@@ -1,8 +1,6 @@
 //! The connected hosts: their paths to both nodes, and which of them depend on one node.
 //!
-//! Each node keeps a copy of both nodes' sessions, at most a few seconds old. A host that reaches a mirrored volume
-//! through one node only is first a notice, because hosts log in to their paths one after the other and need time to
-//! return to a restarted node. It becomes a warning if that lasts.
+//! Each node keeps a copy of both nodes' sessions, at most a few seconds old.
 
 mod key_change;
 mod load;
@@ -17,6 +15,7 @@ use std::time::{Duration, Instant};
 use self::reach::Reach;
 use super::Refusal;
 use super::core::Core;
+use super::core::mirrored;
 use super::data_plane::DataPlane;
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
@@ -24,10 +23,10 @@ use gemel_cluster::name::{HostName, NodeName};
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
-use gemel_model::conditions::MAX_HOST_ALERTS;
-use gemel_model::conditions::troubles::Trouble;
 use gemel_model::facts::{Session, Target};
+use gemel_model::observations::{Observations, SinglePath};
 use gemel_node::engine::Request;
+use gemel_node::sessions::RefusedLogin;
 use gemel_node::sessions::{SessionReport, SessionsReport, Validity};
 use gemel_node::volume_names::list;
 use gemel_rpc::management::{self as messages, GetSessionsResponse, HostPath};
@@ -39,6 +38,8 @@ pub struct Hosts {
     known_hosts: Mutex<KnownHosts>,
     /// The other node's sessions, counted by the volumes that they reach.
     other_counts: Mutex<BTreeMap<VolumeId, u64>>,
+    /// See [`Observations::served_by_other`].
+    pub(super) served_by_other: Mutex<BTreeMap<VolumeId, u32>>,
     load_history: Mutex<load::LoadHistory>,
 }
 
@@ -58,8 +59,7 @@ pub(super) struct KnownHosts {
     redirected: BTreeMap<Attachment, Instant>,
     /// Since when each host has reached some mirrored volume through one node only.
     single_path_since: BTreeMap<String, Instant>,
-    /// The initiators that a limit has turned away on this node.
-    turned_away: Vec<String>,
+    refused: Vec<RefusedLogin>,
     /// The initiators that have a session on this node with other credentials than their present ones.
     outdated: BTreeMap<String, Validity>,
 }
@@ -71,6 +71,7 @@ impl Hosts {
             data_plane: data_plane.clone(),
             known_hosts: Mutex::default(),
             other_counts: Mutex::default(),
+            served_by_other: Mutex::default(),
             load_history: Mutex::default(),
         }
     }
@@ -101,15 +102,28 @@ impl Hosts {
             report.redirected.into_iter().filter_map(|(host, id)| Some((host, name(id)?))).collect();
         let mut known = self.known_hosts.lock();
         known.own.clone_from(&paths);
-        known.turned_away = report.turned_away;
+        known.refused = report.refused;
         known.outdated = outdated.into_iter().collect();
         known.redirected.extend(redirected.into_iter().map(|attachment| (attachment, Instant::now())));
         let login = |(initiator, volume): Attachment| HostPath { initiator, volume, ..HostPath::default() };
-        Ok(GetSessionsResponse { paths, redirected: known.redirected.keys().cloned().map(login).collect() })
+        let state = self.core.state();
+        let alone = mirrored(&state).filter(|record| record.in_sync.iter().eq([&self.core.node]));
+        let served_alone = alone
+            .map(|record| messages::ServedEpoch { volume_id: record.id.0, epoch: record.epoch })
+            .collect();
+        Ok(GetSessionsResponse {
+            paths,
+            redirected: known.redirected.keys().cloned().map(login).collect(),
+            served_alone,
+        })
     }
 
     async fn session_report(&self) -> Result<SessionsReport, Refusal> {
-        let asked = tokio::time::timeout(REPORT_TIMEOUT, self.data_plane.ask(Request::Sessions)).await;
+        let asked = tokio::time::timeout(
+            REPORT_TIMEOUT,
+            self.data_plane.ask(|reply| Request::Sessions(false, reply)),
+        )
+        .await;
         Ok(asked.map_err(|_| Refusal::Silent(self.core.not_responding_message()))??)
     }
 
@@ -122,6 +136,9 @@ impl Hosts {
         );
         let counts = reach.count(other.iter().flat_map(|other| &other.paths));
         *self.other_counts.lock() = counts;
+        let served = other.iter().flat_map(|other| &other.served_alone);
+        *self.served_by_other.lock() =
+            served.map(|served| (VolumeId(served.volume_id), served.epoch)).collect();
         let several = state.hosts().filter(|(_, initiators)| initiators.len() > 1);
         let adapters = several
             .flat_map(|(host, all)| all.iter().map(move |adapter| (adapter.to_string(), host.clone())));
@@ -197,9 +214,9 @@ impl Hosts {
         known.paths().filter_map(session).collect()
     }
 
-    /// The hosts that depend on one node, that a limit has turned away, or that use former credentials.
-    pub(super) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
-        let (keys, known) = (self.outdated_keys(state), self.known_hosts.lock());
+    /// The observations of hosts, and what came with the other node's sessions.
+    pub(super) fn observations(&self, state: &ControlState) -> Observations {
+        let known = self.known_hosts.lock();
         let reach = Reach::new(state, known.paths());
         let single = known.single_paths(&reach.mirrored());
         let single_path = |(host, since): (&String, &Instant)| {
@@ -207,11 +224,20 @@ impl Hosts {
             let node = *own.peek()?.1;
             let volumes =
                 own.filter(|(_, of)| **of == node).flat_map(|((_, name), _)| reach.mirrored_names(name));
-            let (host, node, lasted) = (host.clone(), node.to_owned(), since.elapsed());
-            Some(Trouble::SinglePath { host, node, volumes: volumes.collect(), lasted })
+            Some(SinglePath {
+                host: host.clone(),
+                node: node.to_owned(),
+                volumes: volumes.collect(),
+                lasted: since.elapsed(),
+            })
         };
-        let turned_away = known.turned_away.iter().take(MAX_HOST_ALERTS).cloned().map(Trouble::TurnedAway);
-        known.lasting().filter_map(single_path).chain(turned_away).chain(keys).collect()
+        Observations {
+            single_paths: known.single_path_since.iter().filter_map(single_path).collect(),
+            refused_logins: known.refused.clone(),
+            credentials: known.outdated.clone(),
+            served_by_other: self.served_by_other.lock().clone(),
+            ..Observations::default()
+        }
     }
 
     /// The volumes that some host reaches through their primary only, as far as is known.
@@ -287,10 +313,6 @@ impl KnownHosts {
         paths().filter_map(|path| Some((attachment(path), (*nodes.get(&key(path))?)?))).collect()
     }
 
-    fn lasting(&self) -> impl Iterator<Item = (&String, &Instant)> {
-        self.single_path_since.iter().filter(|(_, since)| since.elapsed() >= NOTICE_DELAY)
-    }
-
     fn update(&mut self, other: Option<GetSessionsResponse>, mirrored: &BTreeSet<String>, now: Instant) {
         let (paths, redirected) = other.map(|other| (other.paths, other.redirected)).unzip();
         self.other = paths;
@@ -356,8 +378,6 @@ fn host(
     }
 }
 
-/// How long a host must depend on one node before the status says so.
-const NOTICE_DELAY: Duration = Duration::from_secs(3);
 /// How long a redirected login is remembered without a session.
 const REDIRECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Shorter than the timeout with which the other node asks.
@@ -390,6 +410,7 @@ mod tests {
         let (mirrored, start) = (BTreeSet::from(["data".to_owned(), "logs".to_owned()]), Instant::now());
         let other = |redirected| {
             Some(GetSessionsResponse {
+                served_alone: Vec::new(),
                 paths: vec![path("both", "data", "b"), path("both", "logs", "b")],
                 redirected,
             })

@@ -16,6 +16,8 @@ use crate::control::Refusal;
 use gemel_base::sync::Mutex;
 use gemel_base::units::{Version, VolumeId};
 use gemel_message::message;
+use gemel_node::engine::Runs;
+use gemel_node::engine::View;
 use gemel_node::engine::{EngineError, RangeQuery, RangeQueryResult, Request, VolumeSnapshot};
 use gemel_rpc::images::PREVIOUS_PREFIX;
 use gemel_rpc::management::VolumePiece;
@@ -65,8 +67,7 @@ impl DigestCache {
 impl ReadStream {
     /// Sends the digests of consecutive ranges from the block `from` on.
     pub(super) async fn send_digests(&self, mut from: u64, cache: &DigestCache) -> Result<(), StreamError> {
-        let mut listed =
-            self.engine.ask(|reply| Request::ListSnapshots(self.volume, reply)).await.map_err(refusal)?;
+        let mut listed = self.engine.snapshots(self.volume).await.map_err(refusal)?;
         listed.retain(|snapshot| !matches!(snapshot.record.kind, SnapshotKind::Rollback { .. }));
         let snapshot = if from == 0 { self.equal_snapshot(&listed).await } else { None };
         let (at, mut sum) = (snapshot.map(|snapshot| snapshot.version).or(self.at), Digest::default());
@@ -148,13 +149,13 @@ impl ReadStream {
 
     async fn digest_of_piece(&self, at: Option<Version>, blocks: Range<u64>) -> Result<Digest, Refusal> {
         let first = blocks.start;
-        let data = match self.engine.ask(|reply| Request::ReadUnpinned(self.volume, at, blocks, reply)).await
-        {
-            Err(EngineError::Snapshot(SnapshotError::Store(reason @ StoreError::Medium { .. }))) => {
-                return Err(Refusal::Broken(message!("read-base-unreadable", reason)));
-            }
-            read => read.map_err(refusal)?,
-        };
+        let data =
+            match self.engine.ask(|reply| Request::Read(self.volume, View::At(at), blocks, reply)).await {
+                Err(EngineError::Snapshot(SnapshotError::Store(reason @ StoreError::Medium { .. }))) => {
+                    return Err(Refusal::Broken(message!("read-base-unreadable", reason)));
+                }
+                read => read.map_err(refusal)?,
+            };
         let hashed = tokio::task::spawn_blocking(move || Digest::of_pieces(first, &data)).await;
         hashed.map_err(|_| EngineError::Ended.into())
     }
@@ -169,7 +170,7 @@ impl ReadStream {
             return Err(StreamError::Disconnected);
         }
         let wanted = RangeQuery { volume: self.volume, at, since, blocks };
-        Ok(self.engine.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)?)
+        Ok(self.engine.ask(|reply| Request::Ranges(wanted, Runs::All, reply)).await.map_err(refusal)?)
     }
 
     async fn send_digest(&self, blocks: Range<u64>, digest: &Digest) -> Result<(), StreamError> {

@@ -24,12 +24,12 @@ use super::volumes::Volumes;
 use gemel_base::sync::Mutex;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Command;
 use gemel_cluster::state::import::{Import, ImportPhase};
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{Command, ControlState};
 use gemel_jobs::{Job, JobKind};
 use gemel_message::{Message, ToMessage, message};
-use gemel_model::conditions::troubles::Trouble;
+use gemel_node::engine::Runs;
 use gemel_node::engine::{FillData, RangeQuery, Request};
 use gemel_node::importing::{import_id, resumable, saved_name, unfinished};
 use gemel_rpc::management::WriteVolumeRequest;
@@ -244,8 +244,11 @@ impl Imports {
         let (mut next, mut has_changes) = (Some(0), false);
         while let Some(from) = next {
             let wanted = RangeQuery { volume, at: None, since: Some(since), blocks: from..u64::MAX };
-            let (runs, rest) =
-                self.data_plane.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)?;
+            let (runs, rest) = self
+                .data_plane
+                .ask(|reply| Request::Ranges(wanted, Runs::All, reply))
+                .await
+                .map_err(refusal)?;
             has_changes |= !runs.is_empty();
             let mut written: Vec<(u64, u64)> = Vec::new();
             for run in runs.into_iter().filter(|run| run.mapped) {
@@ -257,7 +260,7 @@ impl Imports {
                 }
             }
             for (first, count) in written {
-                let unmap = |reply| Request::Fill(volume, first, FillData::Zeros(count), reply);
+                let unmap = |reply| Request::Write(volume, first, FillData::Zeros(count), reply);
                 self.data_plane.ask(unmap).await.map_err(refusal)?;
             }
             next = rest;
@@ -291,7 +294,7 @@ impl Imports {
     ) -> Result<(), Refusal> {
         let report = self.data_plane.report().await?;
         let (plain, stored) = report.volume(volume).map_or((0, 0), |volume| {
-            (volume.used_bytes, volume.used_bytes.min(self.data_plane.outlook().stored_bytes(volume)))
+            (volume.used_bytes, volume.used_bytes.min(report.outlook.stored_bytes(volume)))
         });
         let quota = self.volumes.quotas(&report).into_iter().find(|quota| quota.volume == volume);
         let in_quota = quota.map_or(u64::MAX, |quota| quota.quota_bytes.saturating_sub(quota.used_bytes));
@@ -355,23 +358,11 @@ impl Imports {
         aborted.inspect_err(|_| _ = self.progress.lock().cancelled.remove(&volume))
     }
 
-    /// The volumes that stay closed to hosts because an import waits or can't be undone.
-    pub(super) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
-        let not_undone = |(id, reason): (&VolumeId, &Message)| {
-            let record = state.volume_by_id(*id).filter(|record| record.is_being_imported())?;
-            Some(Trouble::ImportNotUndone(record.name.clone(), reason.clone()))
-        };
-        let waits = |(id, _): &(VolumeId, u32)| {
-            let VolumeRecord { name, .. } = resumable(state, *id).and(state.volume_by_id(*id))?;
-            Some(Trouble::ImportUnfinished(name.clone(), unfinished(name)))
-        };
+    /// The imports that no call works on, each with the error of the last attempt to undo it.
+    pub(super) fn abandoned(&self) -> BTreeMap<VolumeId, Option<Message>> {
         let progress = self.progress.lock();
-        progress
-            .failures
-            .iter()
-            .filter_map(not_undone)
-            .chain(progress.waiting.keys().filter_map(waits))
-            .collect()
+        let failed = progress.failures.iter().map(|(id, error)| (*id, Some(error.clone())));
+        progress.waiting.keys().map(|(id, _)| (*id, None)).chain(failed).collect()
     }
 
     async fn set_import(

@@ -9,11 +9,12 @@ use super::streams::{
     BLOCK_BYTES, PIECE_BLOCKS, QUERY_BLOCKS, READS_AHEAD, ReadStream, StreamError, refusal,
 };
 use gemel_base::units::Version;
+use gemel_node::engine::Runs;
+use gemel_node::engine::View;
 use gemel_node::engine::{EngineError, RangeQuery, Request};
 use gemel_rpc::management::VolumePiece;
 use gemel_store_api::StoreError;
 use gemel_volume::SnapshotError;
-use gemel_volume::device::DeviceError;
 
 impl ReadStream {
     pub(super) async fn salvage(&self, at: Version, mut from: u64) -> Result<(), StreamError> {
@@ -22,18 +23,20 @@ impl ReadStream {
         while from < self.end && !self.sender.is_closed() {
             let (volume, window) = (self.volume, from..self.end.min(from + QUERY_BLOCKS));
             let query = RangeQuery { volume, at: Some(at), since: None, blocks: window.clone() };
-            let (runs, next) = match self.engine.ask(|reply| Request::LookAtRanges(query, reply)).await {
-                Err(error) if is_damage(&error) => {
-                    let runs = self.engine.ask(|reply| Request::Salvage(volume, at, window.clone(), reply));
-                    (runs.await.map_err(refusal)?, None)
-                }
-                listed => {
-                    let (mut runs, next) = listed.map_err(refusal)?;
-                    self.send_unreadable(hidden.take()).await?;
-                    runs.retain(|run| run.mapped);
-                    (runs, next)
-                }
-            };
+            let (runs, next) =
+                match self.engine.ask(|reply| Request::Ranges(query.clone(), Runs::All, reply)).await {
+                    Err(error) if is_damage(&error) => self
+                        .engine
+                        .ask(|reply| Request::Ranges(query, Runs::Readable, reply))
+                        .await
+                        .map_err(refusal)?,
+                    listed => {
+                        let (mut runs, next) = listed.map_err(refusal)?;
+                        self.send_unreadable(hidden.take()).await?;
+                        runs.retain(|run| run.mapped);
+                        (runs, next)
+                    }
+                };
             for run in runs {
                 let blocks = run.address.0..run.address.0 + run.count;
                 if run.mapped {
@@ -69,7 +72,8 @@ impl ReadStream {
     }
 
     async fn read_piece(&self, at: Version, blocks: Range<u64>) -> Result<VolumePiece, StreamError> {
-        let read = self.engine.ask(|reply| Request::ReadSnapshot(self.volume, at, blocks.clone(), reply));
+        let read =
+            self.engine.ask(|reply| Request::Read(self.volume, View::At(Some(at)), blocks.clone(), reply));
         let read: Result<Vec<Bytes>, _> = read.await;
         match read {
             Err(error) if is_damage(&error) => Ok(piece(blocks, None)),
@@ -92,9 +96,5 @@ fn piece(blocks: Range<u64>, data: Option<Vec<u8>>) -> VolumePiece {
 
 /// Whether a block or a part of the map is lost.
 fn is_damage(error: &EngineError) -> bool {
-    matches!(
-        error,
-        EngineError::Device(DeviceError::Medium { .. })
-            | EngineError::Snapshot(SnapshotError::Store(StoreError::Medium { .. }))
-    )
+    matches!(error, EngineError::Snapshot(SnapshotError::Store(StoreError::Medium { .. })))
 }

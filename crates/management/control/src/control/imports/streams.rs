@@ -22,6 +22,8 @@ use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_jobs::{Job, JobId, JobKind, STALL};
 use gemel_message::{Message, message};
+use gemel_node::engine::Runs;
+use gemel_node::engine::View;
 use gemel_node::engine::{
     EngineError, EngineHandle, FillData, RangeQuery, RangeQueryResult, Request, VolumeSnapshot,
 };
@@ -118,8 +120,11 @@ impl Imports {
         let mut next = Some(0);
         while let Some(from) = next {
             let wanted = RangeQuery { volume, at: None, since: None, blocks: from..size_bytes / BLOCK_BYTES };
-            let (runs, rest) =
-                self.data_plane.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)?;
+            let (runs, rest) = self
+                .data_plane
+                .ask(|reply| Request::Ranges(wanted, Runs::All, reply))
+                .await
+                .map_err(refusal)?;
             if runs.iter().any(|run| run.mapped) {
                 return Ok(false);
             }
@@ -210,7 +215,7 @@ impl Imports {
             return Ok(None);
         }
         // Snapshots that are set aside on this node can be read too; no other operation accepts them.
-        let aside = self.data_plane.ask(|reply| Request::SetAside(id, reply)).await?;
+        let aside = self.data_plane.set_aside(id).await?;
         match aside.into_iter().find(|snapshot| snapshot.record.name == name) {
             Some(snapshot) => Ok(Some(snapshot)),
             None => Ok(Some(self.snapshots.snapshot_named(id, volume, name).await?)),
@@ -242,9 +247,7 @@ pub(super) fn refusal(error: EngineError) -> Refusal {
 /// A pool gives the same error without a migration's source as when it is offline.
 fn with_source(state: &gemel_cluster::state::ControlState, id: VolumeId, failure: Refusal) -> Refusal {
     use gemel_message::ToMessage;
-    let is_offline =
-        [StoreError::Offline.to_message(), gemel_volume::device::DeviceError::Offline.to_message()]
-            .contains(&failure.to_message());
+    let is_offline = failure.to_message() == StoreError::Offline.to_message();
     match state.volume_by_id(id).filter(|record| is_offline && !state.has_all_data(record)) {
         Some(record) => Refusal::Broken(message!("stream-source-unavailable", volume = record.name)),
         None => failure,
@@ -348,7 +351,7 @@ impl ReadStream {
             let (engine, volume) = (self.engine.clone(), self.volume);
             async move {
                 let blocks = first..end.min(first + PIECE_BLOCKS);
-                let read = engine.ask(|reply| Request::ReadSnapshot(volume, at, blocks, reply)).await;
+                let read = engine.ask(|reply| Request::Read(volume, View::At(Some(at)), blocks, reply)).await;
                 read.map(|data: Vec<Bytes>| (first, data.concat())).map_err(refusal)
             }
         });
@@ -379,7 +382,7 @@ impl ReadStream {
         blocks: Range<u64>,
     ) -> Result<RangeQueryResult, Refusal> {
         let wanted = RangeQuery { volume: self.volume, at: self.at, since, blocks };
-        self.engine.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)
+        self.engine.ask(|reply| Request::Ranges(wanted, Runs::All, reply)).await.map_err(refusal)
     }
 
     /// Rounds a range outward to the granularity, but not past the end of the read.
@@ -537,7 +540,7 @@ impl WriteStream {
             self.transaction.check()?;
             let (volume, filling) = (self.volume, filling.clone());
             let filled =
-                self.imports.data_plane.ask(|reply| Request::Fill(volume, block, filling, reply)).await;
+                self.imports.data_plane.ask(|reply| Request::Write(volume, block, filling, reply)).await;
             tries += 1;
             let advance =
                 |job: &mut Job| (job.done_bytes, job.activity) = (block * BLOCK_BYTES, job.activity + 1);

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Jobs;
-use crate::control::Refusal;
 use crate::control::core::{has_copy, mirrored};
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::state::ControlState;
@@ -12,7 +11,7 @@ use gemel_cluster::state::volume::VolumeRecord;
 use gemel_jobs::{Job, JobKind, Remedy, STALL, Wait, detach, group_rollback, migration, unmirror};
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::work::cause_in_pool;
-use gemel_node::engine::{DiskReport, DiskState, EngineReport, PoolReport};
+use gemel_node::engine::{DiskReport, DiskState, EngineReport};
 use gemel_plan::disks::successor;
 use gemel_rpc::management as messages;
 use gemel_store_api::StoreError;
@@ -20,14 +19,9 @@ use gemel_volume::SnapshotError;
 
 impl Jobs {
     /// The jobs that have not ended, with the state that they are from.
-    pub(super) async fn running(
-        &self,
-        report: &EngineReport,
-    ) -> Result<(Arc<ControlState>, Vec<Job>), Refusal> {
-        let is_any = report.volumes.iter().any(|volume| volume.rollback.is_some());
-        let mut rollbacks = if is_any { self.rollbacks().await? } else { BTreeMap::new() };
+    pub(super) fn running(&self, report: &EngineReport) -> (Arc<ControlState>, Vec<Job>) {
         let (state, worker @ (node, progress)) = (self.core.state(), self.core.worker());
-        let in_pool = Wait::from(cause_in_pool(report, &self.data_plane.outlook()));
+        let in_pool = Wait::from(cause_in_pool(report));
         let migrations = migration::running(&state).filter(|(record, _)| has_copy(record, node));
         let mut jobs =
             Vec::from_iter(migrations.map(|(record, migration)| self.migrations.job(record, migration)));
@@ -38,34 +32,37 @@ impl Jobs {
                 jobs.extend(self.imports.job(record));
                 jobs.extend(self.transfer(&state, record));
             }
-            jobs.extend(rollbacks.remove(&record.id).map(|rollback| {
-                let job = Job::new(JobKind::Rollback.of(record.id, rollback.run()), &record.name, "copying");
-                let wait = rollback.error.map(|error| match error {
-                    SnapshotError::Store(StoreError::OutOfSpace) => {
-                        Remedy::FreeSpace.because(message!("stall-no-space"))
+            jobs.extend(report.volume(record.id).and_then(|served| served.rollback.clone()).map(
+                |rollback| {
+                    let job =
+                        Job::new(JobKind::Rollback.of(record.id, rollback.run()), &record.name, "copying");
+                    let wait = rollback.error.map(|error| match error {
+                        SnapshotError::Store(StoreError::OutOfSpace) => {
+                            Remedy::FreeSpace.because(message!("stall-no-space"))
+                        }
+                        SnapshotError::Store(StoreError::Offline)
+                            if !report.pool.offline && !state.has_all_data(record) =>
+                        {
+                            message!("stream-source-unavailable", volume = record.name).into()
+                        }
+                        error => error.to_message().into(),
+                    });
+                    let timeout = Some((STALL, in_pool.clone()));
+                    Job {
+                        wait,
+                        timeout,
+                        activity: rollback.cursor,
+                        attempt: rollback.epoch.into(),
+                        ..job.at(bytes(rollback.reached), record.size_bytes)
                     }
-                    SnapshotError::Store(StoreError::Offline)
-                        if !report.pool.offline && !state.has_all_data(record) =>
-                    {
-                        message!("stream-source-unavailable", volume = record.name).into()
-                    }
-                    error => error.to_message().into(),
-                });
-                let timeout = Some((STALL, in_pool.clone()));
-                Job {
-                    wait,
-                    timeout,
-                    activity: rollback.cursor,
-                    attempt: rollback.epoch.into(),
-                    ..job.at(bytes(rollback.reached), record.size_bytes)
-                }
-            }));
+                },
+            ));
         }
         jobs.extend(unmirror::jobs(&state, worker).into_iter().chain(group_rollback::jobs(&state, progress)));
         jobs.extend(
             self.resync(&state, report)
                 .into_iter()
-                .chain(self.of_pool(&report.pool, &in_pool))
+                .chain(self.of_pool(report, &in_pool))
                 .chain(self.of_cluster(&state)),
         );
         jobs.extend(gemel_replication::switch::jobs(&state, node, &self.activities));
@@ -79,7 +76,7 @@ impl Jobs {
                 _ => {}
             }
         }
-        Ok((state, jobs))
+        (state, jobs)
     }
 
     /// A transfer to a remote. Replication has alerts of its own.
@@ -87,8 +84,13 @@ impl Jobs {
         let replication = state.replication(record.id)?;
         let source = replication.source().filter(|_| !record.is_retired());
         let source = source.filter(|source| source.pending.is_some() || source.is_requested)?;
+        // A job ends with the first point after its run. A request that the pending cut lacks is the job of the next one.
+        let before = source
+            .pending
+            .filter(|cut| source.is_requested && cut.requests != source.requests)
+            .or(source.last);
         let (id, activity) = (
-            JobKind::Replication.of(record.id, source.last.map_or(0, |cut| cut.unix_ms)),
+            JobKind::Replication.of(record.id, before.map_or(0, |cut| cut.unix_ms)),
             self.activities.of(record.id),
         );
         let (phase, done_bytes) = match activity.transfer {
@@ -141,8 +143,12 @@ impl Jobs {
         })
     }
 
-    fn of_pool(&self, pool: &PoolReport, cause: &Wait) -> impl Iterator<Item = Job> + use<> {
-        let (outlook, tag) = (self.data_plane.outlook(), self.core.portal_group_tag());
+    fn of_pool(
+        &self,
+        EngineReport { pool, outlook, .. }: &EngineReport,
+        cause: &Wait,
+    ) -> impl Iterator<Item = Job> + use<> {
+        let tag = self.core.portal_group_tag();
         let job = |kind: JobKind, run, phase| Job::new(kind.on(tag, run), &self.core.node, phase);
         let is_awaited = |disk: &&DiskReport| {
             !matches!(disk.state, DiskState::Ok | DiskState::Spare)

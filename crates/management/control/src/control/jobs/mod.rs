@@ -2,7 +2,6 @@
 
 mod listing;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Refusal;
@@ -13,12 +12,10 @@ use super::migrations::Migrations;
 use super::verification::Verifications;
 use gemel_base::runtime::Runtime;
 use gemel_base::sync::Mutex;
-use gemel_base::units::VolumeId;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_jobs::{Action, Board, Job, JobKind, Pace, name_of};
 use gemel_message::{Message, message};
-use gemel_model::conditions::troubles::Trouble;
-use gemel_node::engine::{EngineReport, Request};
+use gemel_node::engine::EngineReport;
 use gemel_node::runtime::ThreadRuntime;
 use gemel_replication::Activities;
 use gemel_rpc::management as messages;
@@ -38,11 +35,25 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    /// All jobs, or the one of this kind and subject. That one is also returned if it has ended, and this node knows how.
-    pub async fn list(&self, only: Option<(JobKind, &str)>) -> Result<Vec<messages::Job>, Refusal> {
+    /// All jobs, or the one of this kind and subject. That one is also returned if it has ended, and this node knows how. A transfer
+    /// is reported as the one with the ID `followed`, which may be earlier or later than the running one.
+    pub async fn list(
+        &self,
+        only: Option<(JobKind, &str)>,
+        followed: &str,
+    ) -> Result<Vec<messages::Job>, Refusal> {
         let report = self.data_plane.current_report().await?;
-        let (state, mut jobs) = self.running(&report).await?;
+        let (state, mut jobs) = self.running(&report);
         jobs.retain(|job| only.is_none_or(|only| only == (job.id.kind, &job.subject)));
+        jobs.retain_mut(|Job { id, .. }| {
+            let run = followed.strip_prefix(&format!("{}.", id.subject)).and_then(|run| run.parse().ok());
+            let Some(run) = run.filter(|_| id.kind == JobKind::Replication) else { return true };
+            id.run = run;
+            state
+                .replication(id.volume())
+                .and_then(|own| own.source()?.last)
+                .is_none_or(|last| last.unix_ms <= run)
+        });
         let ended = only
             .filter(|_| jobs.is_empty())
             .and_then(|(kind, subject)| self.ended(&state, &report, kind, subject));
@@ -51,7 +62,7 @@ impl Jobs {
 
     /// The running job with this name, if the action is possible for it.
     pub async fn check(&self, name: &str, action: Action) -> Result<Job, Refusal> {
-        let (_, jobs) = self.running(&*self.data_plane.current_report().await?).await?;
+        let (_, jobs) = self.running(&*self.data_plane.current_report().await?);
         let job = jobs
             .into_iter()
             .find(|job| job.name() == name)
@@ -64,20 +75,13 @@ impl Jobs {
     /// Makes a change of a job take effect. Returns the job as it is now.
     pub async fn follow(&self, job: &Job) -> Result<Option<messages::Job>, Refusal> {
         self.data_plane.catch_up().await?;
-        self.observe(&*self.data_plane.current_report().await?).await?;
-        Ok(self.list(Some((job.id.kind, &job.subject))).await?.pop())
+        self.observe(&*self.data_plane.current_report().await?).await;
+        Ok(self.list(Some((job.id.kind, &job.subject)), "").await?.pop())
     }
 
-    /// Notes how far the jobs are, and tells the pool how fast its own may go.
-    pub(super) async fn observe(&self, report: &EngineReport) -> Result<(), Refusal> {
-        let (state, jobs) = self.running(report).await?;
-        let pace = |kinds: &[JobKind]| {
-            jobs.iter()
-                .find(|job| kinds.contains(&job.id.kind))
-                .map(|job| state.pace(job.id))
-                .unwrap_or_default()
-        };
-        let paces = [pace(&[JobKind::Scrub]), pace(&[JobKind::Shrink, JobKind::Restripe])];
+    /// Notes how far the jobs are.
+    pub(super) async fn observe(&self, report: &EngineReport) {
+        let (state, jobs) = self.running(report);
         // These have nothing that tells one run from the next.
         let of_pool =
             [JobKind::Shrink, JobKind::Restripe].map(|kind| kind.on(self.core.portal_group_tag(), 0));
@@ -85,38 +89,27 @@ impl Jobs {
             !report.pool.offline && state.pace(*id) != Pace::default() && jobs.iter().all(|job| job.id != *id)
         });
         self.board.lock().observe(&state, jobs, ThreadRuntime.now());
-        // The next look tries again.
-        let _ = tokio::time::timeout(REPORT_TIMEOUT, async {
-            self.data_plane.ask(|reply| Request::SetPaces(paces, reply)).await?;
-            let Some(id) = ended else { return Ok(false) };
-            self.core.change(Command::SetPace(id, Pace::default())).await
-        })
-        .await;
-        Ok(())
-    }
-
-    /// The jobs that are stalled or paused, and the group rollbacks for which hosts wait.
-    pub(super) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
-        Trouble::of_jobs(state, &self.board.lock(), &self.core.progress, ThreadRuntime.now())
+        if let Some(id) = ended {
+            // The next look tries again.
+            let _ =
+                tokio::time::timeout(REPORT_TIMEOUT, self.core.change(Command::SetPace(id, Pace::default())))
+                    .await;
+        }
     }
 
     /// Saves the cursors of rollbacks in the control state, so that the next primary resumes there.
     pub(super) async fn save_rollbacks(&self) -> Result<(), Refusal> {
         let mut outcome = Ok(());
-        for (volume, RollbackStatus { epoch, mark, cursor, .. }) in self.rollbacks().await? {
+        let served = self.data_plane.current_report().await?.volumes.into_iter();
+        for (volume, RollbackStatus { epoch, mark, cursor, .. }) in
+            served.filter_map(|served| Some((served.id, served.rollback?)))
+        {
             if cursor > 0 && self.core.state().saved_rollback(volume) < Some((mark, cursor)) {
                 let save = Command::SaveRollback { volume, expected_epoch: epoch, mark, cursor };
                 outcome = outcome.and(self.core.change(save).await.map(drop));
             }
         }
         outcome
-    }
-
-    async fn rollbacks(&self) -> Result<BTreeMap<VolumeId, RollbackStatus>, Refusal> {
-        let asked = self.data_plane.ask(|reply| Request::Rollbacks(self.core.state(), reply));
-        Ok(tokio::time::timeout(REPORT_TIMEOUT, asked)
-            .await
-            .map_err(|_| Refusal::Silent(self.core.not_responding_message()))??)
     }
 
     fn message(&self, state: &ControlState, job: &Job) -> messages::Job {

@@ -3,7 +3,7 @@
 mod report;
 mod sources;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -20,13 +20,11 @@ use gemel_message::{Message, message};
 use gemel_migration::{StepError, Survey};
 use gemel_node::config::Config;
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::MigrationRequest;
 use gemel_plan::migrations::{settings_of, unusable_portals};
 use gemel_rpc::management::MigrateVolumeRequest;
 use gemel_rpc::size::show;
 use gemel_source::{Access, ArrayAddress, Description, Initiator, ListedDisk};
 use gemel_source::{Condition, Source};
-use gemel_store_api::source::SourceLink;
 
 /// The migrations of the cluster's volumes, and this node's part in them.
 pub struct Migrations {
@@ -36,11 +34,7 @@ pub struct Migrations {
     verifications: Arc<Verifications>,
     own_paths: Vec<PathBuf>,
     sources: Mutex<BTreeMap<VolumeId, sources::Attached>>,
-    /// The migrations of which the pool has been told.
-    known: Mutex<BTreeSet<VolumeId>>,
     relay: sources::Relay,
-    /// Volumes that the pool has linked to a source of which the control state knows nothing.
-    orphans: Mutex<Vec<VolumeId>>,
 }
 
 impl Migrations {
@@ -51,8 +45,8 @@ impl Migrations {
         verifications: Arc<Verifications>,
         config: &Config,
     ) -> Self {
-        let (own_paths, (sources, known, relay, orphans)) = (own_paths(config), Default::default());
-        Self { core, data_plane, secrets, verifications, own_paths, sources, known, relay, orphans }
+        let (own_paths, (sources, relay)) = (own_paths(config), Default::default());
+        Self { core, data_plane, secrets, verifications, own_paths, sources, relay }
     }
 
     /// The disks that can be migrated, if the request's source is an array or a target.
@@ -101,17 +95,14 @@ impl Migrations {
         self.until_attached(id).await?;
         let disk = Box::new(Source::open(self.access(settings).await?, settings.identity.clone()));
         let blocks = settings.identity.link().blocks;
-        Ok(self
-            .data_plane
-            .ask(|reply| Request::Migration(MigrationRequest::Compare(id, disk, blocks, reply)))
-            .await?)
+        let survey = self.data_plane.ask(|reply| Request::Survey(id, Some((disk, blocks)), reply)).await?;
+        Ok(survey.map(|survey| survey.equal_blocks))
     }
 
     /// What only the source has and what only the volume has, and the source's state.
     pub async fn survey(&self, id: VolumeId) -> Result<(Arc<Survey>, Condition), Refusal> {
         self.until_attached(id).await?;
-        let survey =
-            self.data_plane.ask(|reply| Request::Migration(MigrationRequest::Survey(id, reply))).await?;
+        let survey = self.data_plane.ask(|reply| Request::Survey(id, None, reply)).await?.unwrap_or_default();
         Ok((survey.into(), self.condition(id)))
     }
 
@@ -157,10 +148,6 @@ impl Migrations {
         let mut settings = settings.clone();
         let opened = settings.secrets_mut().try_for_each(|secret| self.secrets.open(secret));
         opened.map(|()| settings).map_err(|_| Refusal::Broken(self.secrets.missing_key()))
-    }
-
-    pub async fn links(&self) -> Result<BTreeMap<VolumeId, SourceLink>, Refusal> {
-        Ok(self.data_plane.ask(|reply| Request::Migration(MigrationRequest::Links(reply))).await?)
     }
 }
 

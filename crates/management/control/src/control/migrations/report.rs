@@ -1,4 +1,4 @@
-//! The progress of migrations, their troubles, and the event that a source can be unplugged.
+//! The progress of migrations, and the event that a source can be unplugged.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use gemel_cluster::state::migration::{Migration, Phase};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_jobs::{Job, Remedy};
 use gemel_message::message;
-use gemel_model::conditions::troubles::{Trouble, migrating};
+use gemel_model::conditions::work::migrating;
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show;
 use gemel_rpc::text::encode;
@@ -30,25 +30,16 @@ impl Migrations {
         Ok(listed.map(|(record, migration)| self.message(&state, record, migration)).collect())
     }
 
-    /// The migrations that are running, and what stops them on this node.
-    pub(crate) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
-        let mut troubles = Vec::new();
-        for (record, own) in in_use(state).filter(|(_, migration)| migration.is_active()) {
-            let volume = || record.name.clone();
-            troubles.push(Trouble::Migrating(volume(), own.settings.address.clone()));
-            let source =
-                self.sources.lock().get(&record.id).and_then(|attached| attached.source.clone().ok());
-            if source.is_some_and(|source| source.is_deleted()) {
-                troubles.push(Trouble::SourceDeleted(volume(), own.settings.address.clone()));
-            }
-            troubles.extend(Trouble::of_migration(self.job(record, own)));
-        }
-        let (orphans, wanted) = (self.orphans.lock().clone(), self.wanted(state));
-        let unknown = orphans.into_iter().filter(|id| !wanted.contains_key(id));
-        troubles.extend(
-            unknown.filter_map(|id| Some(Trouble::SourceUnknown(used_record(state, id)?.name.clone()))),
-        );
-        troubles
+    /// The running migrations, each with whether its source is a deleted file.
+    pub(crate) fn running(&self, state: &ControlState) -> Vec<(Job, bool)> {
+        let is_deleted = |id| {
+            self.sources
+                .lock()
+                .get(id)
+                .is_some_and(|attached| attached.source.as_ref().is_ok_and(Source::is_deleted))
+        };
+        let running = in_use(state).filter(|(_, migration)| migration.is_active());
+        running.map(|(record, own)| (self.job(record, own), is_deleted(&record.id))).collect()
     }
 
     /// The volumes that still read a source which is unavailable to this node.
@@ -106,7 +97,7 @@ impl Migrations {
     fn message(&self, state: &ControlState, record: &VolumeRecord, own: &Migration) -> messages::Migration {
         let positions = || record.in_sync.iter().map(|node| own.position(record, node));
         let job = own.is_active().then(|| self.job(record, own));
-        let other_reader = || Some(migrating(remaining_reader(state, own)?, &own.settings.address));
+        let other_reader = || Some(migrating(remaining_reader(state, own)?.as_str(), &own.settings.address));
         // Resuming does not help with this, so it is shown in place of a pause.
         let stop = job
             .as_ref()

@@ -1,6 +1,6 @@
 //! Keeps the sources of migrations attached to the pool. What this node cannot read itself, it gets from the other node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use gemel_cluster::state::migration::MigrationSettings;
 use gemel_jobs::migration::running;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::MigrationRequest;
+use gemel_node::engine::{EngineError, Following, View};
 use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{GetSourceDataRequest, SourceData};
@@ -88,19 +88,6 @@ impl Migrations {
                 self.attach(volume).await?;
             }
         }
-        self.set_known(&state).await
-    }
-
-    /// Lets the pool resync the volumes whose source is closed, because they are deleted or it cannot be opened.
-    async fn set_known(&self, state: &ControlState) -> Result<(), Refusal> {
-        let active = state.migrations().iter().filter(|(_, migration)| migration.is_active());
-        let known = BTreeSet::from_iter(active.map(|(id, _)| *id));
-        if known != *self.known.lock() {
-            self.data_plane
-                .ask(|reply| Request::Migration(MigrationRequest::SetKnown(known.clone(), reply)))
-                .await?;
-            *self.known.lock() = known;
-        }
         Ok(())
     }
 
@@ -125,15 +112,6 @@ impl Migrations {
             None => *self.relay.lock() = None,
         }
         Ok(())
-    }
-
-    /// Finds the volumes that the pool has linked to a source of which the control state knows nothing.
-    pub(crate) async fn find_orphans(&self) -> Result<(), Refusal> {
-        let (before, links, after) = (self.core.state(), self.links().await, self.core.state());
-        let (before, after) = (self.wanted(&before), self.wanted(&after));
-        let is_orphan = |id: &VolumeId| !before.contains_key(id) && !after.contains_key(id);
-        *self.orphans.lock() = links.iter().flat_map(BTreeMap::keys).copied().filter(is_orphan).collect();
-        links.map(drop)
     }
 
     /// Reads for the other node, from the source or else from this node's copy.
@@ -161,10 +139,10 @@ impl Migrations {
             }
             Some(source) => source.data(blocks).await,
             None if request.accepts_copy && !blocks.is_empty() => {
-                let copy = self
-                    .data_plane
-                    .ask(|reply| Request::Migration(MigrationRequest::ReadCopy(volume, blocks, reply)));
-                copy.await?.ok_or_else(unavailable)?
+                match self.data_plane.ask(|reply| Request::Read(volume, View::Copied, blocks, reply)).await {
+                    Err(EngineError::Snapshot(_)) => Err(SourceError::Medium),
+                    copy => Ok(copy?.pop().ok_or_else(unavailable)?),
+                }
             }
             None => return Err(unavailable()),
         };
@@ -210,10 +188,10 @@ impl Migrations {
 
     async fn attach(&self, volume: VolumeId) -> Result<(), Refusal> {
         let source = self.paths(volume, true).map(|paths| Box::new(paths) as _);
-        Ok(self
-            .data_plane
-            .ask(|reply| Request::Migration(MigrationRequest::Attach(volume, source, reply)))
-            .await?)
+        self.data_plane
+            .follow(Following { sources: vec![(volume, source)], ..Following::default() })
+            .await
+            .map(drop)
     }
 }
 

@@ -1,17 +1,19 @@
 //! Collects the facts of the model, and the notices.
 
-use super::Monitor;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Aged, Monitor};
 use crate::control::data_plane::REPORT_TIMEOUT;
 use crate::control::now_ms;
-use crate::power::PowerAlert;
+use gemel_base::runtime::Runtime;
 use gemel_cluster::quorum::SeatKind;
-use gemel_cluster::state::ControlState;
-use gemel_cluster::state::volume::Redundancy;
-use gemel_model::conditions::faults::notices_of_node;
-use gemel_model::conditions::troubles::Trouble;
-use gemel_model::conditions::{Observations, ScrubAge, notices_of_site, shortened_windows};
+use gemel_jobs::Job;
+use gemel_model::conditions::ScrubAge;
 use gemel_model::facts::{Facts, NodeFacts, PoolFacts};
+use gemel_model::observations::Observations;
 use gemel_node::engine::EngineReport;
+use gemel_node::runtime::ThreadRuntime;
 use gemel_rpc::management::Attention;
 
 impl Monitor {
@@ -42,7 +44,7 @@ impl Monitor {
             claims,
             has_left_quorum: self.core.quorum().is_some_and(|quorum| quorum.status().view.failure.is_some()),
             applied_index,
-            pool: report.map(|report| PoolFacts::of(&report, &self.data_plane.outlook())),
+            pool: report.map(|report| PoolFacts::of(&report)),
             without_source: self.migrations.without_source(),
             lacks_witness: !self.members.is_witness_reachable(),
         }
@@ -53,7 +55,7 @@ impl Monitor {
         if let Some((quorum, other)) = self.core.quorum().zip(other.as_ref()) {
             quorum.state_becomes(REPORT_TIMEOUT, |state| state.applied_index() >= other.applied_index).await;
         }
-        let mut facts = Facts::new(self.core.state(), now_ms());
+        let mut facts = Facts::new(self.core.state(), self.core.node.clone(), now_ms());
         facts.is_linked = self.core.are_all_reachable();
         facts.nodes.retain(|node, _| self.core.is_reachable(node) || self.core.witness_reaches_other_node());
         for (node, known) in &mut facts.nodes {
@@ -67,62 +69,64 @@ impl Monitor {
         facts
     }
 
-    /// What this node's services have seen.
-    pub(super) fn observations(&self, state: &ControlState, report: &EngineReport) -> Observations {
-        let power = self.power().and_then(|power| power.matter(self.core.node.as_str()));
-        let power = power.map(|PowerAlert { is_silence, is_error, message, action }| Trouble::Power {
-            is_silent: is_silence,
-            is_low: is_error,
-            message,
-            action,
-        });
-        let mut troubles = Vec::from_iter(self.inventory.trouble(state));
-        let is_mirror_down = self.findings(&mut troubles);
-        troubles.extend(self.jobs.troubles(state));
-        troubles.extend(self.imports.troubles(state));
-        troubles.extend(self.policies.troubles(state));
-        troubles.extend(self.retention.trouble());
-        troubles.extend(self.snapshots.unquiesced_volumes(state));
-        troubles.extend(self.hosts.troubles(state));
-        troubles.extend(self.observed.differences.lock().troubles(now_ms()));
-        troubles.extend(self.observed.missing_links.lock().troubles());
-        troubles.extend(power);
-        troubles.extend(self.lost_caches());
-        troubles.extend(self.migrations.troubles(state));
-        troubles.extend(self.disks.troubles(&report.pool));
-        troubles.extend(self.snapshots.quiesced_hosts(state));
+    /// The facts that the conditions need, without asking the other node.
+    pub(super) fn observed_facts(&self, report: Arc<EngineReport>) -> Facts {
+        let mut facts = Facts::new(self.core.state(), self.core.node.clone(), now_ms());
+        let (state, now) = (&*facts.state, ThreadRuntime.now());
+        let age = |since_ms: u64| Duration::from_millis(facts.now_ms.abs_diff(since_ms));
+        let aged = |all: &Aged| {
+            all.iter()
+                .map(|(key, (message, since_ms))| (key.clone(), (message.clone(), age(*since_ms))))
+                .collect()
+        };
         let nodes = state.nodes().map(|(node, _)| node).filter(|node| self.core.is_reachable(node));
-        Observations {
+        let groups = gemel_jobs::group_rollback::jobs(state, &self.core.progress);
+        let lasted = |job: &Job| now.since(self.core.progress.since(job.id).unwrap_or(now));
+        let mut own = Observations {
+            quorum: self.core.quorum().map(|quorum| quorum.status()),
             uptime: self.started.elapsed(),
             is_stopping: self.data_plane.is_stopping(),
-            scrub: ScrubAge::of(&report.pool.scrub, self.scrub_interval_days, now_ms()),
+            lost_writes: aged(&self.lost_caches()),
+            errors: self.core.events.last_errors().all(),
+            power: self.power(),
+            state_dir: self.core.records.path().to_owned(),
+            differing_settings: aged(&self.observed.differences.lock()),
+            single_links: self.observed.missing_links.lock().durations(),
+            disk_health: self.disks.disk_health.lock().clone(),
+            scrub: ScrubAge::of(&report.pool.scrub, self.scrub_interval_days, facts.now_ms),
+            wants_double_parity: self.wants_double_parity,
+            found: self.inventory.unadopted(state),
+            differences: self.verifications.differences(),
+            board: self.jobs.board.lock().clone(),
+            board_time: now,
+            group_rollbacks: groups
+                .map(|job| (lasted(&job), job))
+                .map(|(lasted, job)| (job, lasted))
+                .collect(),
+            migrations: self.migrations.running(state),
+            abandoned_imports: self.imports.abandoned(),
             windows: self.retention.window_faults(),
-            unreadable_chap: self.secrets.unreadable_chap(),
-            lacks_source: self
-                .migrations
-                .without_source()
-                .iter()
-                .filter_map(|id| state.volume_by_id(*id))
-                .any(|record| record.redundancy == Redundancy::Mirrored),
-            unopened: self.volumes.unopened(state),
-            stop_warnings: nodes.map(|node| (node.clone(), self.hosts.stop_warning(state, node))).collect(),
-            faults: self.core.events.faults().all(),
+            shortened_windows: self.retention.shortened_windows(),
+            policy_errors: self.policies.errors(state),
+            unquiesced: self.snapshots.unquiesced_volumes(state),
+            resume_error: self.snapshots.resume_error(state),
             replication: self.remotes.replication_activities(),
             divergences: self.divergences(state),
-            differences: self.verifications.differences(),
-            is_mirror_down,
-            troubles,
-        }
+            unreadable_chap: self.secrets.unreadable_chap(),
+            stop_warnings: nodes.map(|node| (node.clone(), self.hosts.stop_warning(state, node))).collect(),
+            report,
+            ..self.hosts.observations(state)
+        };
+        self.observed.findings.lock().add_to(&mut own);
+        facts.sessions = self.hosts.session_facts(state).into();
+        facts.nodes.entry(self.core.node.clone()).or_default().without_source =
+            self.migrations.without_source();
+        facts.own = own.into();
+        facts
     }
 
-    /// The notices of the cluster and of this node.
+    /// The notices of the cluster and of this node. They need no new report of the data plane.
     pub fn notices(&self) -> Vec<Attention> {
-        let pool = self.data_plane.outlook();
-        let lacks_parity = self.wants_double_parity.unwrap_or(pool.is_large) && pool.parity[0] == 1;
-        let own = notices_of_node(&self.core.node, lacks_parity, &self.core.events.faults().all());
-        let windows =
-            Vec::from_iter(shortened_windows(self.core.node.as_str(), &self.retention.shortened_windows()));
-        let observed = self.with_view(&EngineReport::default(), |view| view.notices());
-        [notices_of_site(&self.core.state(), now_ms()), own, windows, observed].concat()
+        self.observed_facts(self.data_plane.last_report().into()).notices()
     }
 }

@@ -1,12 +1,10 @@
 //! Builds the status: the control state and the data plane's report as protocol messages.
 
 pub(super) mod checks;
-mod differences;
+mod comparison;
 mod divergences;
 mod facts;
-mod lost_caches;
 mod measurements;
-mod remote_links;
 mod watchdog;
 mod why;
 
@@ -30,14 +28,15 @@ use super::secrets::Secrets;
 use super::snapshots::Snapshots;
 use super::verification::Verifications;
 use super::volumes::Volumes;
-use super::{NextLoss, Refusal, now_ms};
+use super::{NextLoss, Refusal};
 use crate::opaque::Opaque;
-use crate::power::PowerReport;
 use gemel_base::sync::Mutex;
 use gemel_cluster::state::ControlState;
 use gemel_message::ToMessage;
 use gemel_model::conditions::escalation::escalate;
-use gemel_model::conditions::{NodeView, Observations};
+use gemel_model::conditions::power::PowerReport;
+use gemel_model::facts::Facts;
+use gemel_model::observations::Observations;
 use gemel_node::engine::EngineReport;
 use gemel_node::event_log::EventLog;
 use gemel_node::own_addresses;
@@ -73,13 +72,17 @@ pub struct Monitor {
     pub(super) observed: Observed,
 }
 
+/// Messages by their subjects, each with the time when it was first seen, in milliseconds since 1970.
+type Aged = std::collections::BTreeMap<String, (gemel_message::Message, u64)>;
+
 /// What the monitor remembers between two looks.
 #[derive(Default)]
 pub(super) struct Observed {
-    differences: Remembered<differences::Differences>,
+    /// While the other node is down, its last known settings count.
+    differences: Remembered<Aged>,
     divergences: Remembered<divergences::Divergences>,
-    lost_caches: Remembered<lost_caches::LostCaches>,
-    missing_links: Mutex<remote_links::MissingLinks>,
+    lost_caches: Remembered<Aged>,
+    missing_links: Mutex<comparison::MissingLinks>,
     power: Mutex<Option<PowerReport>>,
     findings: Mutex<watchdog::Findings>,
     clock_offset: Mutex<Option<Duration>>,
@@ -106,34 +109,20 @@ impl Monitor {
     /// The status page: overall health, active alerts, and the nodes, volumes and pool.
     pub async fn status(&self) -> Result<messages::Status, Refusal> {
         let report = self.data_plane.report_in_time().await?;
-        Ok(self.status_by(&report))
+        Ok(self.status_by(report.into()))
     }
 
     /// Like [`Self::status`], from a report that the caller already has.
-    pub fn status_by(&self, report: &EngineReport) -> messages::Status {
-        let mut status = self.with_view(report, |view| self.status_of(view));
+    pub fn status_by(&self, report: Arc<EngineReport>) -> messages::Status {
+        let mut status = self.status_of(&self.observed_facts(report));
         escalate(&mut status);
         status
     }
 
-    fn with_view<T>(&self, report: &EngineReport, look: impl FnOnce(NodeView<'_>) -> T) -> T {
-        let (state, quorum) = (&*self.core.state(), self.core.quorum().map(|quorum| quorum.status()));
-        look(NodeView {
-            state,
-            node: &self.core.node,
-            now_ms: now_ms(),
-            report,
-            outlook: &self.data_plane.outlook(),
-            quorum: quorum.as_deref(),
-            state_dir: self.core.records.path(),
-            observed: &self.observations(state, report),
-            explain: &|kind, records, node| self.explain_volumes(kind, records, node),
-        })
-    }
-
-    fn status_of(&self, view: NodeView<'_>) -> messages::Status {
-        let NodeView { state, report, observed, .. } = view;
-        let (mut items, next_loss) = (view.alerts(), view.next_loss());
+    fn status_of(&self, facts: &Facts) -> messages::Status {
+        let (state, observed, report) = (&*facts.state, &*facts.own, &*facts.own.report);
+        let mut items = facts.alerts(&|kind, records, node| self.explain_volumes(kind, records, node));
+        let next_loss = facts.next_loss();
         let (summary, summary_text) =
             encode(&next_loss.as_ref().map(NextLoss::to_message).unwrap_or_default());
         self.explain(&mut items, &report.pool);
@@ -142,7 +131,7 @@ impl Monitor {
         nodes.iter_mut().for_each(|node| self.add_stop_warning(state, observed, node));
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
         messages::Status {
-            health: view.health(pool_state(&report.pool), &items).into(),
+            health: facts.health(pool_state(&report.pool), &items).into(),
             cluster: state.cluster().map_or_else(String::new, |cluster| cluster.name.to_string()),
             attention: items,
             summary,

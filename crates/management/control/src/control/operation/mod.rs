@@ -97,7 +97,7 @@ impl Operation {
 
     /// Stops the mirrored volumes that this node serves, and starts none for `how_long`. Zero cancels that.
     pub async fn stop_volumes(&self, how_long: Duration) -> Result<(), Refusal> {
-        Ok(self.data_plane.ask(|reply| Request::StopVolumes(how_long, reply)).await?)
+        Ok(self.data_plane.ask(|reply| Request::Stop(Some(how_long), reply)).await?)
     }
 
     /// The hosts that lose their last path to a volume when this node stops.

@@ -7,7 +7,7 @@ use crate::control::Refusal;
 use gemel_cluster::state::Rejection;
 use gemel_message::message;
 use gemel_node::config::Config;
-use gemel_node::faults::FaultKind;
+use gemel_node::last_errors::Attempt;
 use gemel_node::pairing::{NewPair, section_path};
 use gemel_rpc::management::FormPairRequest;
 
@@ -51,9 +51,8 @@ impl Operation {
 
     /// Refuses to stop a service that would not start again.
     pub fn check_restart(&self) -> Result<(), Refusal> {
-        let mut faults = self.core.events.faults().all().into_iter();
-        match faults.find(|((kind, _), _)| matches!(kind, FaultKind::StartBlocked | FaultKind::KeyFileAbsent))
-        {
+        let mut errors = self.core.events.last_errors().all().into_iter();
+        match errors.find(|((kind, _), _)| matches!(kind, Attempt::LoadFiles | Attempt::FindKeyFile)) {
             Some((_, reason)) => Err(Refusal::Impossible(message!("pairing-start-blocked", reason))),
             None => Ok(()),
         }

@@ -13,9 +13,7 @@ use super::snapshots::Snapshots;
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::PolicyName;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::policy::Policy;
-use gemel_message::{Message, message};
-use gemel_model::conditions::troubles::Trouble;
+use gemel_message::Message;
 
 /// The cluster's protection policies.
 pub struct Policies {
@@ -40,26 +38,18 @@ impl Policies {
     pub fn report(&self, policy: &PolicyName, part: Option<u64>, failure: Option<Message>) {
         let key = (policy.clone(), part);
         let Some(reason) = failure else { return drop(self.failures.lock().remove(&key)) };
-        let message = message!("status-policy-failed", policy, reason);
-        if self.failures.lock().insert(key, message.clone()).is_none() {
+        let message = gemel_model::conditions::failed_policy(policy, &reason);
+        if self.failures.lock().insert(key, reason).is_none() {
             self.core.events.log_warning("policy-failed", message, &[("policy", policy.to_string())]);
         }
     }
 
-    /// The policies that this node cannot carry out.
-    pub(super) fn troubles(&self, state: &ControlState) -> Vec<Trouble> {
+    /// The last errors. Those of parts that are gone are forgotten.
+    pub(super) fn errors(&self, state: &ControlState) -> BTreeMap<(PolicyName, Option<u64>), Message> {
         let mut failures = self.failures.lock();
         failures.retain(|(name, part), _| {
-            state.policies().get(name).is_some_and(|Policy { rules, .. }| match part {
-                Some(mark) => rules.schedules.iter().any(|schedule| schedule.mark(name) == *mark),
-                None => rules.replication.is_some(),
-            })
+            state.policies().get(name).is_some_and(|policy| policy.has_part(name, *part))
         });
-        let by_policy: BTreeMap<_, _> =
-            failures.iter().map(|((policy, _), message)| (policy, message)).collect();
-        by_policy
-            .into_iter()
-            .map(|(policy, message)| Trouble::PolicyFailed(policy.clone(), message.clone()))
-            .collect()
+        failures.clone()
     }
 }

@@ -11,8 +11,16 @@ use crate::control::quotas::WARNING_PERCENT;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::{RemoteName, VolumeName};
 use gemel_cluster::state::replication::{ReplicationCommand, Standing};
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::ToMessage;
+use gemel_message::message;
+use gemel_model::space::to_purge;
+use gemel_node::engine::NewPoint;
+use gemel_node::engine::ReportScope;
+use gemel_node::engine::RoomQuery;
+use gemel_node::engine::Runs;
+use gemel_node::engine::View;
 use gemel_node::engine::{EngineError, FillData, RangeQuery, Reply, Request, VolumeReport, VolumeSnapshot};
 use gemel_replication::{Activities, Event, Failure, FailureKind, Pressure, SiteVolume, Snapshot};
 use gemel_rpc::management as messages;
@@ -25,11 +33,10 @@ impl Remotes {
         if let ReplicationCommand::CreateReplica { name, .. } = &command {
             let (name, _change_lock) = (name.clone(), self.core.change_lock().await);
             // The new volume's ID must differ from that of every volume in the pool.
-            self.inventory.reconcile().await?;
+            self.inventory.until_reported().await?;
             self.core.check(Command::Replicate(command.clone()))?;
             self.propose_replication(Command::Replicate(command)).await?;
-            let is_mirrored = self.core.look(|state| state.nodes().count() == 2);
-            return self.volumes.serve_new(&name, is_mirrored).await;
+            return self.volumes.serve(self.core.record_of(&name)?.id).await;
         }
         let affects_hosts = matches!(&command, ReplicationCommand::Swap(changes) if self.core.look(|state| {
             changes.iter().any(|(id, (_, new))| {
@@ -79,22 +86,15 @@ impl Remotes {
         }
     }
 
-    /// The bytes that a remote may still write. Its replicas stop short of the error threshold of each pool, at which
-    /// deleted volumes would be purged.
+    /// The bytes that a remote may still write, like any other copy, and within its quota. Only deleted replicas give way to it.
     pub async fn room_for(&self, remote: &RemoteName, peer: Option<messages::Pool>) -> Result<u64, Refusal> {
-        let (quota_bytes, (_, percent)) = self.core.look(|state| {
-            state
-                .remote(remote)
-                .map(|known| (known.policy.quota_bytes, state.settings().space_thresholds_percent()))
-        })?;
-        let own =
-            self.data_plane.ask(Request::FreeSpace).await?.map(|room| (room.capacity_bytes, room.free_bytes));
-        let peer = peer.map(|pool| {
-            (pool.capacity_bytes, pool.capacity_bytes.saturating_sub(pool.used_bytes + pool.deleted_bytes))
+        let quota_bytes = self.core.state().remote(remote)?.policy.quota_bytes;
+        let in_peer = peer.map_or(u64::MAX, |pool| {
+            let taken_bytes =
+                pool.used_bytes + pool.deleted_bytes + self.data_plane.copying_floor(pool.capacity_bytes);
+            pool.capacity_bytes.saturating_sub(taken_bytes)
         });
-        let below_threshold =
-            |(capacity, free): (u64, u64)| free.saturating_sub(capacity / 100 * u64::from(101 - percent));
-        let in_pools = own.into_iter().chain(peer).map(below_threshold).min().unwrap_or(u64::MAX);
+        let in_pools = self.data_plane.room_for_copies().await.min(in_peer);
         if quota_bytes == 0 {
             return Ok(in_pools);
         }
@@ -103,9 +103,32 @@ impl Remotes {
             .min(quota_bytes.saturating_sub(self.core.look(|state| used_bytes(state, remote, &report)))))
     }
 
+    /// Purges the replica that was deleted first, if that gives a remote room. Returns whether there was one.
+    pub async fn purge_deleted_replica(
+        &self,
+        remote: &RemoteName,
+        wanted_bytes: u64,
+    ) -> Result<bool, Refusal> {
+        let (state, report) = (self.core.state(), self.data_plane.raw_report(ReportScope::All).await?);
+        let quota_bytes = state.remote(remote)?.policy.quota_bytes;
+        let is_at_quota = quota_bytes > 0
+            && used_bytes(&state, remote, &*self.data_plane.report().await?) + wanted_bytes > quota_bytes;
+        let replicas =
+            self.volumes.purgeable(&state).filter(|record| state.is_replica(record.id) && !is_at_quota);
+        let bytes = |record: &VolumeRecord| {
+            report.volume(record.id).map_or(0, |served| report.outlook.stored_bytes(served))
+        };
+        let due = Vec::from_iter(to_purge(replicas.collect(), bytes, 1).into_iter().cloned());
+        if !due.is_empty() {
+            self.volumes.purge_deleted(&due, message!("purge-reason-space", node = self.core.node)).await?;
+        }
+        Ok(!due.is_empty())
+    }
+
     /// How short of space a volume or its pool is. From the level `acted_on`, the answer rests on counts that are certain.
     pub async fn space_pressure(&self, id: VolumeId, acted_on: Option<Pressure>) -> Pressure {
-        if matches!(self.data_plane.ask(|reply| Request::PollStarved(id, reply)).await, Ok(true)) {
+        let query = RoomQuery { wanted_bytes: 0, relieved: Some(id) };
+        if self.data_plane.ask(|reply| Request::Room(query, reply)).await.is_ok_and(|room| room.is_starved) {
             return Pressure::Critical;
         }
         let estimate = self.pressure_without(id, 0).await;
@@ -126,7 +149,7 @@ impl Remotes {
             let record = state.volume_by_id(volume.id).filter(|_| volume.moments > 0);
             record.and_then(|record| state.window_in_effect(record)).map_or(0, |_| volume.snapshot_bytes)
         };
-        let shortage = match self.data_plane.ask(Request::FreeSpace).await {
+        let shortage = match self.data_plane.headroom().await {
             Ok(Some(room)) => self.data_plane.shortage_bytes(room.margin_bytes() * 3 + 1).await,
             _ => 0,
         };
@@ -212,8 +235,8 @@ impl ServedVolume {
 
 impl SiteVolume for ServedVolume {
     async fn snapshots(&self) -> Result<Vec<Snapshot>, Failure> {
-        let listed = self.ask(|reply| Request::ListSnapshots(self.id, reply)).await?;
-        Ok(listed.into_iter().map(|snapshot| (snapshot.version, snapshot.record)).collect())
+        let listed = self.ask(|reply| Request::ListSnapshots(self.id, None, reply)).await?;
+        Ok(listed.into_iter().map(|(snapshot, _)| (snapshot.version, snapshot.record)).collect())
     }
 
     async fn take_snapshot(&self, record: SnapshotRecord) -> Result<Version, Failure> {
@@ -238,7 +261,9 @@ impl SiteVolume for ServedVolume {
 
     async fn begin_gap(&self, absence: gemel_volume::Absence) -> Result<(), Failure> {
         let cloned = self.remotes.snapshots.cloned_snapshots(self.id);
-        self.ask(|reply| Request::BeginGap(self.id, absence, cloned, reply)).await
+        self.ask(|reply| Request::TakeRecoveryPoint(self.id, NewPoint::Gap(absence), cloned, reply))
+            .await
+            .map(drop)
     }
 
     async fn ranges(
@@ -247,21 +272,21 @@ impl SiteVolume for ServedVolume {
         since: Option<Version>,
         blocks: Range<u64>,
     ) -> Result<(Vec<BlockRun>, Option<u64>), Failure> {
-        self.ask(|reply| Request::LookAtRanges(RangeQuery { volume: self.id, at, since, blocks }, reply))
+        self.ask(|reply| Request::Ranges(RangeQuery { volume: self.id, at, since, blocks }, Runs::All, reply))
             .await
     }
 
     async fn read(&self, at: Option<Version>, blocks: Range<u64>) -> Result<Vec<Bytes>, Failure> {
-        self.ask(|reply| Request::ReadUnpinned(self.id, at, blocks, reply)).await
+        self.ask(|reply| Request::Read(self.id, View::At(at), blocks, reply)).await
     }
 
     async fn write(&self, first: u64, data: Bytes) -> Result<(), Failure> {
-        self.ask(|reply| Request::Fill(self.id, first, FillData::Data(data), reply)).await
+        self.ask(|reply| Request::Write(self.id, first, FillData::Data(data), reply)).await
     }
 
     async fn unmap(&self, blocks: Range<u64>) -> Result<(), Failure> {
         self.ask(|reply| {
-            Request::Fill(self.id, blocks.start, FillData::Zeros(blocks.end - blocks.start), reply)
+            Request::Write(self.id, blocks.start, FillData::Zeros(blocks.end - blocks.start), reply)
         })
         .await
     }

@@ -23,7 +23,7 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_node::engine::Request;
-use gemel_node::internal_requests::{GroupRequest, NewCut};
+use gemel_node::internal_requests::NewCut;
 use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{JoinCutRequest, JoinCutResponse};
@@ -131,7 +131,7 @@ impl Cuts {
             record.is_some_and(is_own)
         });
         let cut = self.plan.lock().cut(time_ms, answer);
-        let request = |reply| Request::Group(GroupRequest::Cut(cut, reply));
+        let request = |reply| Request::Cut(cut, reply);
         let (known, taken) = self.data_plane.ask(request).await?;
         for (id, member) in self.plan.lock().members.iter_mut().filter(|(_, member)| member.is_due(time_ms)) {
             member.taken_ms = taken.contains(id).then_some(time_ms);

@@ -34,6 +34,7 @@ use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::WindowFault;
 use gemel_model::space::shedding_quota_bytes;
+use gemel_node::engine::NewPoint;
 use gemel_node::engine::{EngineReport, Request, WindowSpace};
 use gemel_node::remembered::Remembered;
 use gemel_peer::quorum::QuorumHandle;
@@ -48,8 +49,6 @@ pub struct Retention {
     pub cuts: cuts::Cuts,
     snapshots: Arc<Snapshots>,
     volumes: Arc<Volumes>,
-    /// Why volumes' own schedules are not carried out.
-    schedule_failure: Mutex<Option<Message>>,
     /// Why the last recovery point of a volume has failed.
     point_failures: Mutex<BTreeMap<VolumeId, Message>>,
     window_faults: Mutex<BTreeMap<VolumeId, WindowFault>>,
@@ -87,7 +86,6 @@ impl Retention {
             cuts: cuts::Cuts::new(core, data_plane),
             snapshots: snapshots.clone(),
             volumes: volumes.clone(),
-            schedule_failure: Mutex::default(),
             point_failures: Mutex::default(),
             window_faults: Mutex::default(),
             shortened: core.remembered("shortened-windows.json"),
@@ -155,22 +153,18 @@ impl Retention {
         self.window_faults.lock().clone()
     }
 
-    /// The volumes whose windows are still shorter than they should be, each with the window's start.
-    pub(super) fn shortened_windows(&self) -> Vec<(String, u64)> {
-        let (state, mut windows) = (self.core.state(), Vec::new());
-        self.shortened.lock().retain(|id, since_ms| {
-            let age_seconds = super::now_ms().abs_diff(*since_ms) / 1000;
-            let is_short = |record: &&VolumeRecord| {
-                !record.is_deleted()
-                    && state
-                        .window_in_effect(record)
-                        .is_some_and(|seconds| age_seconds < u64::from(seconds.get()))
-            };
-            let record = state.volume_by_id(*id).filter(is_short);
-            windows.extend(record.map(|record| (record.name.to_string(), *since_ms)));
-            record.is_some()
+    /// Where the windows begin that have lost recovery points. One is forgotten once it has its length again, or is off.
+    pub(super) fn shortened_windows(&self) -> BTreeMap<VolumeId, u64> {
+        let (state, mut shortened) = (self.core.state(), self.shortened.lock());
+        shortened.retain(|id, since_ms| {
+            let window = state
+                .volume_by_id(*id)
+                .filter(|record| !record.is_deleted())
+                .and_then(|record| state.window_in_effect(record));
+            window
+                .is_some_and(|seconds| super::now_ms().abs_diff(*since_ms) / 1000 < u64::from(seconds.get()))
         });
-        windows
+        shortened.clone()
     }
 
     /// Does the work that is due for one window. Recovery points are thinned and expired only when there is a fresh
@@ -225,8 +219,10 @@ impl Retention {
         let is_in_cuts = self.cuts.plan(kept.id, progress.interval_ms(clocks, kept.interval_ms + SLACK_MS));
         let (due_ms, cloned) =
             ((is_due && !is_in_cuts).then_some(clocks.unix_ms), self.snapshots.cloned_snapshots(kept.id));
-        let asked =
-            self.data_plane.ask(|reply| Request::TakeRecoveryPoint(kept.id, due_ms, cloned, reply)).await;
+        let asked = self
+            .data_plane
+            .ask(|reply| Request::TakeRecoveryPoint(kept.id, NewPoint::Due(due_ms), cloned, reply))
+            .await;
         let volume = &kept.name;
         let evidence = [("volume", volume.to_string())];
         let is_open = match asked {
@@ -294,7 +290,7 @@ impl Retention {
 
     /// Drops the older half of a window. `None` if nothing was dropped.
     async fn shorten(&self, kept: &VolumeWindow) -> Option<()> {
-        let points = self.data_plane.ask(|reply| Request::ListRecoveryPoints(kept.id, reply)).await.ok()?;
+        let points = self.data_plane.recovery_points(kept.id).await.ok()?;
         let since_ms = newer_half_since(&points)?;
         self.drop_recovery_points(kept, PruneRule::Before(since_ms)).await.filter(|dropped| *dropped > 0)?;
         self.shortened.update(|all| all.insert(kept.id, since_ms));
@@ -323,7 +319,7 @@ impl Retention {
     async fn is_short_of_space(&self, kept: &VolumeWindow, report: &EngineReport) -> bool {
         let over_quota = |report: &EngineReport| {
             let Some(own) = report.volume(kept.id).filter(|_| kept.quota_bytes > 0) else { return 0 };
-            let data_bytes = own.used_bytes.min(self.data_plane.outlook().stored_bytes(own));
+            let data_bytes = own.used_bytes.min(report.outlook.stored_bytes(own));
             (own.used_bytes + own.snapshot_bytes + 1)
                 .saturating_sub(shedding_quota_bytes(kept.quota_bytes, data_bytes))
         };

@@ -17,7 +17,7 @@ use gemel_cluster::rotation::ListedSnapshot;
 use gemel_cluster::state::schedule::{SnapshotSchedule, SnapshotSchedules};
 use gemel_jobs::schedule::{ScheduledVolume, follow};
 use gemel_message::{Message, message};
-use gemel_model::conditions::troubles::Trouble;
+use gemel_node::last_errors::Attempt;
 use gemel_rpc::time::{show_interval, show_seconds};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
@@ -83,15 +83,11 @@ impl Retention {
                     followed.is_running = true;
                 }
             }
-            *self.schedule_failure.lock() = troubles
+            let error = troubles
                 .first()
                 .map(|reason| message!("status-schedules-failed", reason, count = troubles.len()));
+            self.core.events.last_errors().set(Attempt::FollowSchedules, "", error);
         }
-    }
-
-    /// Why this node cannot carry out the volumes' own schedules.
-    pub(crate) fn trouble(&self) -> Option<Trouble> {
-        self.schedule_failure.lock().clone().map(Trouble::ScheduleFailed)
     }
 
     /// Does one volume's work, and notes when more is due.

@@ -6,6 +6,7 @@ pub(super) mod protection;
 mod quiescing;
 mod recovery_points;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,7 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
 use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
+use gemel_node::engine::{RangeQuery, Runs};
 use gemel_node::importing;
 use gemel_node::snapshot_commands::SnapshotCommands;
 use gemel_node::steady_clock::SteadyClock;
@@ -217,15 +219,16 @@ impl Snapshots {
         let name: VolumeName = volume.parse()?;
         let id = self.core.find_source(&name)?.id;
         self.data_plane.current_report().await?;
-        let (listed, deadline) = (self.list(id, &name).await?, Instant::now() + MEASURING_TIME);
-        let mut snapshots = Vec::new();
-        for snapshot in &listed {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let measure = |reply| Request::SnapshotSpace(id, snapshot.version, left, reply);
-            let unique_bytes = self.data_plane.ask(measure).await.ok().flatten();
-            snapshots.push(messages::Snapshot { unique_bytes, ..self.snapshot_message(&name, snapshot) });
-        }
-        Ok(snapshots)
+        let measured =
+            self.data_plane.ask(|reply| Request::ListSnapshots(id, Some(MEASURING_TIME), reply)).await;
+        let sizes = BTreeMap::from_iter(
+            measured.into_iter().flatten().filter_map(|(snapshot, bytes)| Some((snapshot.version, bytes?))),
+        );
+        let shown = |snapshot: &VolumeSnapshot| messages::Snapshot {
+            unique_bytes: sizes.get(&snapshot.version).copied(),
+            ..self.snapshot_message(&name, snapshot)
+        };
+        Ok(self.list(id, &name).await?.iter().map(shown).collect())
     }
 
     /// The snapshot of this name.
@@ -295,7 +298,7 @@ impl Snapshots {
 
     /// The same with those that are deleted but not dropped yet.
     async fn list_stored(&self, id: VolumeId, volume: &VolumeName) -> Result<Vec<VolumeSnapshot>, Refusal> {
-        let listed = self.data_plane.ask(|reply| Request::ListSnapshots(id, reply)).await;
+        let listed = self.data_plane.snapshots(id).await;
         let listed = listed.map_err(|error| refusal(volume, "", error))?;
         // A rollback's internal snapshot is not listed. One that a replica kept before a resync is listed, once an
         // administrator has forced that replica to be the primary.
@@ -354,7 +357,7 @@ impl Snapshots {
         let _change_lock = self.core.change_lock().await;
         check_not_cloned(&self.core.state(), volume, snapshot, self.is_cloning(snapshot))?;
         let VolumeSnapshot { volume: id, version, record } = snapshot;
-        match self.data_plane.ask(|reply| Request::DropSnapshot(*id, *version, now_ms, reply)).await {
+        match self.data_plane.ask(|reply| Request::DropSnapshot(*id, *version, Some(now_ms), reply)).await {
             Ok(()) => Ok(true),
             Err(EngineError::Snapshot(SnapshotError::RollingBack)) => Ok(false),
             Err(EngineError::Snapshot(SnapshotError::Protected { .. })) => {
@@ -401,11 +404,12 @@ impl Snapshots {
     ) -> Result<(), Refusal> {
         let (id, version, name) = (snapshot.volume, snapshot.version, &snapshot.record.name);
         let end = size_bytes / gemel_base::units::BLOCK_SIZE as u64;
-        let is_cut_off = self.data_plane.ask(|reply| Request::IsCutOff(id, version, end, reply)).await;
-        match is_cut_off.map_err(|error| snapshot_refusal(volume, name, error))? {
-            false => Ok(()),
+        let beyond = RangeQuery { volume: id, at: Some(version), since: None, blocks: end..u64::MAX };
+        let cut_off = self.data_plane.ask(|reply| Request::Ranges(beyond, Runs::CutOff, reply)).await;
+        match cut_off.map_err(|error| snapshot_refusal(volume, name, error))?.0.is_empty() {
+            true => Ok(()),
             // Not `Impossible`: an export would keep retrying.
-            true => Err(Refusal::Invalid(message!("snapshot-larger-than-volume", volume, snapshot = name))),
+            false => Err(Refusal::Invalid(message!("snapshot-larger-than-volume", volume, snapshot = name))),
         }
     }
 }

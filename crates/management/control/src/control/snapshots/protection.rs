@@ -90,11 +90,11 @@ impl Snapshots {
     /// Drops the snapshots that are set aside on this node and no longer protected.
     async fn drop_set_aside(&self) -> Result<(), Refusal> {
         for (id, volume) in self.forced_volumes("") {
-            for snapshot in self.data_plane.ask(|reply| Request::SetAside(id, reply)).await? {
+            for snapshot in self.data_plane.set_aside(id).await? {
                 let VolumeSnapshot { version, record, .. } = snapshot;
                 if !record.is_protected(self.time_for(&record)) {
                     let dropped =
-                        self.data_plane.ask(|reply| Request::DropSetAside(id, version, reply)).await;
+                        self.data_plane.ask(|reply| Request::DropSnapshot(id, version, None, reply)).await;
                     tracing::info!(%volume, name = record.name, ?dropped, "dropping a set-aside snapshot: protection expired");
                 }
             }
@@ -106,7 +106,7 @@ impl Snapshots {
     pub async fn set_aside(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
         let mut snapshots = Vec::new();
         for (id, name) in self.forced_volumes(volume) {
-            let aside = self.data_plane.ask(|reply| Request::SetAside(id, reply)).await?;
+            let aside = self.data_plane.set_aside(id).await?;
             let only_on = self.core.node.to_string();
             let shown = |snapshot: &VolumeSnapshot| messages::Snapshot {
                 only_on: only_on.clone(),

@@ -1,4 +1,4 @@
-//! Snapshots between the site's commands that quiesce and resume the hosts, and the alert for those that went without.
+//! Snapshots between the site's commands that quiesce and resume the hosts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
-use gemel_model::conditions::troubles::Trouble;
+use gemel_model::conditions::shortest_interval;
 use gemel_node::snapshot_commands::SnapshotContext;
 
 /// When each volume's snapshot went without quiescing, in milliseconds since 1970, and why.
@@ -23,12 +23,12 @@ impl Snapshots {
     }
 
     /// Why hosts may still be quiesced.
-    pub(crate) fn quiesced_hosts(&self, state: &ControlState) -> Option<Trouble> {
+    pub(crate) fn resume_error(&self, state: &ControlState) -> Option<Message> {
         self.snapshot_commands.forget_failures(|name, failed_ms| {
             let record = name.parse().ok().and_then(|name| state.volume(&name));
             (record.is_some() || state.cluster().is_none()) && self.is_last_snapshot(state, record, failed_ms)
         });
-        self.snapshot_commands.trouble().map(Trouble::HostsQuiesced)
+        self.snapshot_commands.trouble()
     }
 
     /// Whether the last snapshot that this node has taken of a volume still counts. The other node reports on the next one of a
@@ -86,24 +86,15 @@ impl Snapshots {
     }
 
     /// The volumes whose last scheduled snapshot is only crash-consistent.
-    pub(crate) fn unquiesced_volumes(&self, state: &ControlState) -> Option<Trouble> {
+    pub(crate) fn unquiesced_volumes(&self, state: &ControlState) -> BTreeMap<VolumeId, Message> {
         let mut volumes = self.unquiesced.lock();
         volumes.retain(|id, (taken_ms, _)| self.is_last_snapshot(state, state.volume_by_id(*id), *taken_ms));
-        let volumes = Vec::from_iter(volumes.iter().filter_map(|(id, (_, reason))| {
-            let record =
-                state.volume_by_id(*id).filter(|record| !record.is_deleted() && !record.is_retired())?;
-            shortest_interval(state, record).map(|_| (&record.name, reason))
-        }));
-        let (volume, reason) = volumes.first().copied().filter(|_| self.quiesces_hosts())?;
-        Some(Trouble::NotQuiesced { volume: volume.clone(), reason: reason.clone(), count: volumes.len() })
+        volumes
+            .iter()
+            .filter(|_| self.quiesces_hosts())
+            .map(|(id, (_, reason))| (*id, reason.clone()))
+            .collect()
     }
-}
-
-/// Of a volume's own schedules and those of its policies.
-fn shortest_interval(state: &ControlState, record: &VolumeRecord) -> Option<Duration> {
-    let of_policies = state.policies_of(record).flat_map(|(_, policy)| &policy.rules.schedules);
-    let all = of_policies.map(|schedule| schedule.interval).chain(record.snapshot_schedules.iter());
-    all.map(|schedule| Duration::from_secs(schedule.every_seconds)).min()
 }
 
 const UNKNOWN_INTERVAL: Duration = Duration::from_secs(86_400);

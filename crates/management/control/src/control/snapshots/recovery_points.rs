@@ -5,6 +5,7 @@ use crate::control::{Refusal, now_ms};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_message::message;
+use gemel_node::engine::NewPoint;
 use gemel_node::engine::{Request, VolumeSnapshot};
 use gemel_rpc::time::{show as show_time, show_seconds};
 use gemel_store_api::{RecoveryPointTimes, kept_since};
@@ -19,7 +20,7 @@ impl Snapshots {
         volume: &VolumeName,
         at_ms: u64,
     ) -> Result<VolumeSnapshot, Refusal> {
-        let points = self.data_plane.ask(|reply| Request::ListRecoveryPoints(id, reply)).await;
+        let points = self.data_plane.recovery_points(id).await;
         let points = points.map_err(|error| refusal(volume, "", error))?;
         let now_ms = now_ms();
         if at_ms > now_ms {
@@ -46,7 +47,7 @@ impl Snapshots {
     /// Takes another point before the last one that no clone needs can become an origin. The next primary would take a window of
     /// nothing but origins for closed.
     pub(crate) async fn outlast_clone(&self, id: VolumeId, origin: Version) {
-        let Ok(points) = self.data_plane.ask(|reply| Request::ListRecoveryPoints(id, reply)).await else {
+        let Ok(points) = self.data_plane.recovery_points(id).await else {
             return;
         };
         let cloned = self.cloned_snapshots(id);
@@ -59,7 +60,7 @@ impl Snapshots {
                 // The restore matters more than the window.
                 let _ = self
                     .data_plane
-                    .ask(|reply| Request::TakeRecoveryPoint(id, Some(now_ms()), cloned, reply))
+                    .ask(|reply| Request::TakeRecoveryPoint(id, NewPoint::Due(Some(now_ms())), cloned, reply))
                     .await;
             }
         }

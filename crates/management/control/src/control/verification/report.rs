@@ -1,7 +1,6 @@
 //! The protocol message about unreadable and differing data.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use super::{Verification, Verifications};
 use crate::control::Refusal;
@@ -52,8 +51,8 @@ impl Verifications {
         let (record, node) = (self.core.record_of(&name.parse()?)?, &self.core.node);
         let own = self.records.lock().volumes.get(&record.id).cloned().unwrap_or_default();
         let current = self.data_plane.outlook_in_time().await;
-        let is_elsewhere = is_map_damage_elsewhere(current.as_ref(), record.id);
-        let outlook = current.map_or_else(|| self.data_plane.outlook(), Arc::new);
+        let is_elsewhere = is_map_damage_elsewhere(current.as_deref(), record.id);
+        let outlook = current.unwrap_or_else(|| self.data_plane.outlook());
         let damaged = outlook.damage.iter().filter(|damage| damage.volume == record.id).map(|damage| {
             let text = unreadable(node, &[(&record, damage)]);
             let kind = if damage.is_in_map { "map" } else { "unreadable" };

@@ -79,7 +79,7 @@ impl gemel_jobs::verification::Verifier for Verifier<'_> {
             .get(&volume)
             .is_some_and(|migration| migration.has_left_errors())
         {
-            let damage = self.all.data_plane.outlook_in_time().await.unwrap_or_default().damage;
+            let damage = self.all.data_plane.outlook_in_time().await.unwrap_or_default().damage.clone();
             let is_only_in_snapshots = damage
                 .iter()
                 .filter(|damaged| damaged.volume == volume)

@@ -1,4 +1,4 @@
-//! Waits until the volumes that a plan has cloned, adopted or remirrored are served.
+//! Waits until the volumes that a plan has created, cloned, adopted or remirrored are served.
 
 use super::Volumes;
 use crate::control::{Refusal, now_ms};
@@ -6,7 +6,8 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::volume::Redundancy;
 use gemel_cluster::state::{Command, Rejection};
-use gemel_message::{Message, message};
+use gemel_message::message;
+use gemel_node::engine::Following;
 use gemel_plan::Planner;
 use gemel_plan::volumes::adoption::Adopted;
 use gemel_plan::volumes::clones::Cloned;
@@ -15,6 +16,20 @@ use gemel_plan::volumes::resize;
 use gemel_rpc::management::CloneVolumeRequest;
 
 impl Volumes {
+    /// Waits for a volume that a plan has created.
+    pub async fn serve(&self, id: VolumeId) -> Result<(), Refusal> {
+        let record = self.core.state().shared_volume(id).cloned().ok_or(Rejection::NoSuchVolumeId(id))?;
+        if record.redundancy == Redundancy::Local {
+            return self.open_or_delete(&[id]).await;
+        }
+        self.data_plane.catch_up().await?;
+        // Its primary starts to serve it as soon as it sees the record.
+        if !self.core.wait_for_record(id, |now| now.epoch > 0).await {
+            tracing::warn!(name = %record.name, "the new volume is not online yet");
+        }
+        Ok(())
+    }
+
     /// Clones a snapshot of a volume that this node serves.
     pub async fn clone_volume(&self, request: CloneVolumeRequest) -> Result<(), Refusal> {
         self.serve_clone(&self.commits.carry_out(|plan| request.plan(plan)).await?).await
@@ -37,44 +52,43 @@ impl Volumes {
         Ok(())
     }
 
-    /// Serves new volumes. If a single node cannot open one, it deletes them all.
+    /// Waits for new volumes of either node.
     pub(crate) async fn serve_together(&self, ids: &[VolumeId]) -> Result<(), Refusal> {
-        let state = self.core.state();
-        let records = Vec::from_iter(ids.iter().filter_map(|id| state.volume_by_id(*id)));
-        self.data_plane.catch_up().await?;
-        if self.core.quorum().is_some() {
-            for record in records {
-                if !self.core.wait_for_record(record.id, |now| now.epoch > 0).await {
-                    return Err(Refusal::Unknown(message!("group-clones-not-online", volume = record.name)));
-                }
-            }
-            return Ok(());
+        if self.core.quorum().is_none() {
+            return self.open_or_delete(ids).await;
         }
-        let _change_lock = self.core.change_lock().await;
-        self.open_local_volumes().await;
-        let Some(reason) = ids.iter().find_map(|id| self.open_failures.lock().get(id).cloned()) else {
-            return Ok(());
+        let state = self.core.state();
+        self.data_plane.catch_up().await?;
+        for record in ids.iter().filter_map(|id| state.volume_by_id(*id)) {
+            if !self.core.wait_for_record(record.id, |now| now.epoch > 0).await {
+                return Err(Refusal::Unknown(message!("group-clones-not-online", volume = record.name)));
+            }
+        }
+        Ok(())
+    }
+
+    /// If one of these new local volumes cannot be opened, none of them is left.
+    async fn open_or_delete(&self, ids: &[VolumeId]) -> Result<(), Refusal> {
+        let mut failures = self.data_plane.reconcile().await?;
+        let Some(reason) = ids.iter().find_map(|id| failures.remove(id)) else { return Ok(()) };
+        let (state, deleted_unix_ms) = (self.core.state(), now_ms());
+        let delete = |id: &VolumeId| {
+            Some(Command::DeleteVolume {
+                name: state.volume_by_id(*id)?.name.clone(),
+                force: true,
+                deleted_unix_ms,
+            })
         };
-        let deleted_unix_ms = now_ms();
-        let deletions = records.iter().map(|record| Command::DeleteVolume {
-            name: record.name.clone(),
-            force: true,
-            deleted_unix_ms,
-        });
-        self.core.apply_together(deletions.collect()).await?;
-        self.purge().await.and(Err(Refusal::Impossible(Message::plain(reason))))
+        self.core.apply_together(ids.iter().filter_map(delete).collect()).await?;
+        self.data_plane.reconcile().await.and(Err(Refusal::Impossible(reason)))
     }
 
     pub async fn serve_adopted(&self, Adopted(ids): &Adopted) -> Result<(), Refusal> {
-        let change_lock = self.core.change_lock().await;
-        self.inventory.reconcile().await?;
-        self.data_plane.catch_up().await?;
-        self.open_local_volumes().await;
-        drop(change_lock);
+        let mut failures = self.data_plane.reconcile().await?;
         let state = self.core.state();
         for record in ids.iter().filter_map(|id| state.volume_by_id(*id)) {
-            if let Some(reason) = self.open_failures.lock().get(&record.id) {
-                return Err(Refusal::Impossible(Message::plain(reason)));
+            if let Some(reason) = failures.remove(&record.id) {
+                return Err(Refusal::Impossible(reason));
             }
             // A mirrored volume is served once the other node has reported its pool. If that node is down, the status says so.
             if record.redundancy == Redundancy::Mirrored && self.core.are_all_reachable() {
@@ -88,10 +102,8 @@ impl Volumes {
     }
 
     pub async fn serve_remirrored(&self, Remirrored(epochs): Remirrored) -> Result<(), Refusal> {
-        let change_lock = self.core.change_lock().await;
-        self.open_local_volumes().await;
-        self.data_plane.store_labels(epochs.iter().map(|(id, _)| *id).collect()).await?;
-        drop(change_lock);
+        let labelled = epochs.iter().map(|(id, _)| *id).collect();
+        self.data_plane.follow(Following { labelled, awaits_pool: true, ..Following::default() }).await?;
         for (id, epoch) in epochs {
             if !self.core.wait_for_record(id, |now| now.epoch > epoch + 1).await {
                 let volume =

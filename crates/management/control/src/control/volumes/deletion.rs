@@ -10,11 +10,12 @@ use super::Volumes;
 use super::retained::crowded_volumes;
 use crate::control::Refusal;
 use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::deletion::KEEP_DELETED_MS;
 use gemel_cluster::state::volume::VolumeRecord;
-use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, message};
-use gemel_node::engine::{Request, VolumeSnapshot};
+use gemel_node::engine::ReportScope;
+use gemel_node::engine::VolumeSnapshot;
 use gemel_plan::volumes::deletion::{delete, purge_ms};
 use gemel_plan::volumes::purge;
 use gemel_rpc::management as messages;
@@ -30,7 +31,7 @@ impl Volumes {
 
     /// The deleted volumes that are still kept.
     pub async fn deleted_volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
-        let report = self.data_plane.ask(Request::Report).await?;
+        let report = self.data_plane.raw_report(ReportScope::All).await?;
         let state = self.core.state();
         let needed = state.needed_volumes();
         let shown = |record: &VolumeRecord| match (
@@ -97,7 +98,7 @@ impl Volumes {
     }
 
     /// The deleted volumes that no clone needs, and that the pools have confirmed as such. A restored record may lack an undeletion.
-    pub(super) fn purgeable<'a>(
+    pub(crate) fn purgeable<'a>(
         &self,
         state: &'a ControlState,
     ) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
@@ -118,7 +119,7 @@ impl Volumes {
         Ok(())
     }
 
-    pub(super) async fn purge_deleted(
+    pub(crate) async fn purge_deleted(
         &self,
         records: &[VolumeRecord],
         reason: Message,
@@ -129,38 +130,23 @@ impl Volumes {
         self.free_purged().await
     }
 
-    /// Frees the space of the volumes that a plan has purged.
+    /// Waits until this node has freed the volumes that a plan has purged.
     pub async fn free_purged(&self) -> Result<(), Refusal> {
-        let _change_lock = self.core.change_lock().await;
-        self.data_plane.catch_up().await?;
-        match self.purge().await {
+        let state = self.core.state();
+        if state.tombstones().next().is_none() {
+            return self.data_plane.catch_up().await;
+        }
+        let freed = self.data_plane.reconcile().await.and_then(|mut failures| {
+            state
+                .tombstones()
+                .find_map(|(id, _)| failures.remove(&id))
+                .map_or(Ok(()), |reason| Err(Refusal::Impossible(reason)))
+        });
+        match freed {
             // An offline pool frees the space after its next start. Its error would suggest that nothing was deleted.
             Err(_) if self.data_plane.report().await.is_ok_and(|report| report.pool.offline) => Ok(()),
-            purged => purged,
+            freed => freed,
         }
-    }
-
-    /// Reclaims the space of as many purged volumes as possible. Returns an error if any of them fails. The caller holds
-    /// the change lock.
-    pub(crate) async fn purge(&self) -> Result<(), Refusal> {
-        let (volumes, mut outcome) = (self.core.volumes_to_purge(), Ok(()));
-        if volumes.is_empty() {
-            return outcome;
-        }
-        let mut purged = Vec::new();
-        for id in volumes {
-            match self.data_plane.ask(|reply| Request::DeleteVolume(id, reply)).await {
-                Ok(()) => {
-                    self.opened.lock().remove(&id);
-                    purged.push(Command::VolumePurged { volume: id, node: self.core.node.clone() });
-                }
-                Err(error) => outcome = Err(error.into()),
-            }
-        }
-        if !purged.is_empty() {
-            outcome = self.core.apply_together(purged).await.and(outcome);
-        }
-        self.data_plane.catch_up().await.and(outcome)
     }
 }
 

@@ -19,7 +19,7 @@ impl Volumes {
             self.core.state().shared_volume(id).cloned().ok_or(Rejection::NoSuchVolumeId(id))?,
             &self.core.node,
         );
-        self.data_plane.ask(|reply| Request::ForcePrimary(id, reply)).await?;
+        self.data_plane.ask(|reply| Request::ChangePrimary(id, None, reply)).await?;
         let is_forced = |now: &VolumeRecord| {
             now.epoch > epoch && now.began_by == Some(Transition::Force) && now.primary == *node
         };
@@ -37,7 +37,7 @@ impl Volumes {
             return Ok(());
         };
         let volume = record.name.clone();
-        if !self.data_plane.ask(|reply| Request::HandOver(*id, reason, reply)).await? {
+        if !self.data_plane.ask(|reply| Request::ChangePrimary(*id, Some(reason), reply)).await? {
             return Err(Refusal::Impossible(message!("move-volume-not-in-sync", volume, node)));
         }
         if !self.core.wait_for_record(*id, |record| record.primary == *node).await {

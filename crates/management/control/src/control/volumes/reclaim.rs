@@ -16,13 +16,13 @@ impl Volumes {
     /// Purges as many deleted volumes as the pool's shortage requires.
     pub async fn reclaim_space(&self) -> Result<(), Refusal> {
         let excess_bytes = self.data_plane.certain_excess_bytes().await;
-        let mut space = self.data_plane.ask_outlook().await?.space;
+        let mut space = self.data_plane.ask_outlook().await?.space.clone();
         if excess_bytes == 0 && space.lacking_bytes + space.lacking_mirrored_bytes > 0 {
             self.data_plane.overcount_bytes().await;
             if space.lacking_bytes == 0 {
                 tokio::time::sleep(PEER_RECOUNT_DELAY).await;
             }
-            space = self.data_plane.ask_outlook().await?.space;
+            space = self.data_plane.ask_outlook().await?.space.clone();
         }
         let lacking_bytes = space.lacking_bytes.max(excess_bytes);
         let (needed_bytes, is_own) = match (lacking_bytes, space.lacking_mirrored_bytes) {

@@ -1,15 +1,14 @@
 //! A volume's state, and its protocol message.
 
 use super::Volumes;
-use crate::control::core::{clamp, has_copy};
+use crate::control::core::clamp;
 use crate::control::now_ms;
+use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::schedule::SnapshotSchedule;
-use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
-use gemel_message::{Message, message};
 use gemel_model::conditions::replication::replication_message;
-use gemel_model::conditions::volumes::{resync, state_of};
+use gemel_model::conditions::volumes::{resync, state_of, tier_note};
 use gemel_node::engine::EngineReport;
 use gemel_plan::volumes::identity;
 use gemel_rpc::management as messages;
@@ -18,17 +17,6 @@ use gemel_rpc::pool::ratio_percent;
 use gemel_rpc::text::encode;
 
 impl Volumes {
-    /// Why a volume's tier policy has no effect on this node. Empty if it has, or if the volume is not stored here.
-    fn tier_note(&self, record: &VolumeRecord, report: &EngineReport) -> Message {
-        let is_stored_here = has_copy(record, &self.core.node);
-        let lacks_fast_tier = !report.is_silent && report.pool.fast_tier.is_none();
-        if record.tier != Tier::Auto && is_stored_here && lacks_fast_tier {
-            message!("volume-tier-without-fast-tier", node = self.core.node)
-        } else {
-            Message::default()
-        }
-    }
-
     /// The protocol message for a volume.
     pub(crate) fn volume_message(
         &self,
@@ -45,7 +33,7 @@ impl Volumes {
             }
             problem => problem.unwrap_or_default(),
         });
-        let (tier_note, tier_note_text) = encode(&self.tier_note(record, report));
+        let (tier_note, tier_note_text) = encode(&tier_note(record, &self.core.node, report));
         let window = state.retention_of(record);
         let outlook = self.data_plane.outlook();
         let saved_bytes = outlook.saved_bytes.get(&record.id).copied().unwrap_or(0);
@@ -75,8 +63,8 @@ impl Volumes {
             snapshot_bytes: served.map_or(0, |served| served.snapshot_bytes),
             snapshot_schedule: record.snapshot_schedules.iter().map(schedule_message).next(),
             snapshot_schedules: record.snapshot_schedules.iter().map(schedule_message).collect(),
-            rollback_percent: served.and_then(|served| served.rollback).map(|(done, all)| {
-                clamp(u64::try_from(u128::from(done) * 100 / u128::from(all.max(1))).unwrap_or(100))
+            rollback_percent: served.and_then(|served| served.rollback.as_ref()).map(|rollback| {
+                clamp((rollback.reached * 100 / (record.size_bytes / BLOCK_SIZE as u64).max(1)).min(100))
             }),
             trouble,
             trouble_text,
@@ -114,7 +102,7 @@ impl Volumes {
     pub(crate) fn volume_state(&self, record: &VolumeRecord, report: &EngineReport) -> VolumeState {
         let is_primary_up =
             || self.core.is_in_service(&record.primary) || self.core.witness_reaches_other_node();
-        state_of(record, &self.core.node, report, &is_primary_up)
+        state_of(record, &self.core.node, report, &self.hosts.served_by_other.lock(), &is_primary_up)
     }
 
     /// The progress of a clone that is being made independent.

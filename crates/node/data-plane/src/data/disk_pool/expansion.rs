@@ -82,24 +82,23 @@ impl DiskPool {
         Ok(plan)
     }
 
-    /// Begins to take disks out, unless it is a dry run. Returns the remaining capacity in bytes.
+    /// Begins to take disks out, unless it is a dry run. Without slots, the leaving disks stay. Returns the remaining capacity in bytes.
     pub(crate) async fn shrink(&self, slots: &[u8], is_dry_run: bool) -> Result<u64, EngineError> {
         let slots = slots.iter().copied().map(Slot).fold(MemberSet::EMPTY, MemberSet::with);
-        if slots == self.store.array().leaving() {
-            return Ok(self.store.usage().capacity_bytes);
+        let present_bytes = self.store.usage().capacity_bytes;
+        if slots == self.store.array().leaving() && slots != MemberSet::EMPTY {
+            return Ok(present_bytes);
         }
-        let capacity_bytes = self.store.plan_shrink(slots)?;
+        let capacity_bytes =
+            if slots == MemberSet::EMPTY { present_bytes } else { self.store.plan_shrink(slots)? };
         if !is_dry_run {
-            self.store.shrink(slots).await?;
+            match slots == MemberSet::EMPTY {
+                true => self.store.cancel_shrink().await?,
+                false => self.store.shrink(slots).await?,
+            }
             self.registry.change(|pages| note_disks(self.store.array(), &self.configured, pages)).await?;
         }
         Ok(capacity_bytes)
-    }
-
-    /// Makes the leaving disks ordinary members again.
-    pub(crate) async fn cancel_shrink(&self) -> Result<(), EngineError> {
-        self.store.cancel_shrink().await?;
-        Ok(self.registry.change(|pages| note_disks(self.store.array(), &self.configured, pages)).await?)
     }
 
     /// Whether adding `paths` with `parity` converts a tier to double parity.

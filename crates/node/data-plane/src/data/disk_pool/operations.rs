@@ -10,6 +10,7 @@ use super::super::{labels, ownership};
 use super::DiskPool;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
+use gemel_cluster::state::job::{JobKind, Pace};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_cluster::state::volume_settings::VolumeSettings;
 use gemel_message::{Message, ToMessage, message};
@@ -91,9 +92,17 @@ impl DiskPool {
             .map_err(|error| error.to_message().into())
     }
 
-    /// Pauses or limits the scrub, and restriping.
-    pub(crate) fn set_paces(&self, [scrub, restripe]: [gemel_cluster::state::job::Pace; 2]) {
-        self.scrubber.pace.set(scrub);
+    /// Pauses or limits the scrub and restriping. `pace` gives that of a kind of job and a run.
+    pub(crate) fn set_paces(&self, pace: impl Fn(JobKind, u64) -> Pace) {
+        self.scrubber.pace.set(pace(JobKind::Scrub, self.registry.scrub_started_ms().unwrap_or(0)));
+        let restripe = pace(
+            if self.store.array().leaving() == gemel_array::MemberSet::EMPTY {
+                JobKind::Restripe
+            } else {
+                JobKind::Shrink
+            },
+            0,
+        );
         self.store.set_restripe_pace(restripe.is_paused, restripe.bytes_per_second);
     }
 

@@ -88,6 +88,11 @@ impl Volumes {
         }
     }
 
+    /// Whether a volume is in local service, which may be ending.
+    pub(crate) fn is_local(&self, id: VolumeId) -> bool {
+        self.get(id).is_some_and(|served| matches!(served.serving.mode(), Mode::Local | Mode::Draining))
+    }
+
     /// Begins to end a volume's local service. Returns whether it has ended.
     pub(crate) fn end_local_service(&self, id: VolumeId) -> bool {
         let Some(served) = self.get(id) else { return true };

@@ -50,7 +50,7 @@ impl Tiering {
         }
     }
 
-    pub(crate) fn fast_tier(&self) -> Option<FastTierReport> {
+    pub(crate) fn fast_tier(&self, stored_bytes: impl Fn(VolumeId) -> u64) -> Option<FastTierReport> {
         let (tiers, segments) = (&self.tiers, self.segments.table());
         let blocks = |members| self.env.array.data_blocks(members);
         let used = segments.of(Tier::Fast).map(|(index, segment)| match segment.state {
@@ -62,6 +62,13 @@ impl Tiering {
         (fast_blocks(&self.env.array) > 0).then(|| FastTierReport {
             capacity_bytes: bytes(fast_blocks(&self.env.array)),
             used_bytes: bytes(used.sum()),
+            pinned_bytes: tiers
+                .policies
+                .borrow()
+                .iter()
+                .filter(|(_, policy)| **policy == TierPolicy::Fast)
+                .map(|(id, _)| stored_bytes(*id))
+                .sum(),
             is_writable: self.tiers.state().is_writable,
             fast_read_bytes: bytes(tiers.read[Tier::Fast as usize].get()),
             capacity_read_bytes: bytes(tiers.read[Tier::Capacity as usize].get()),
