@@ -366,3 +366,5 @@ power-on-battery = node { $node } is on battery
 status-policy-failed = policy { $policy } is not fully carried out: { $reason }
 volume-tier-without-fast-tier = no effect yet on node { $node }, whose pool has no fast tier: add one with `gemel pool expand --fast DISK DISK --node { $node }`
 volume-tier-overflows = partly on the other disks of node { $node }: the pinned volumes hold { $pinned }, and its fast tier has { $capacity }. Pin fewer volumes, or expand the tier with `gemel pool expand --fast`
+status-resize-failed = volume { $volume } does not have its new size yet: { $reason }
+action-unblock-resize = fix that cause, and the resize goes on by itself

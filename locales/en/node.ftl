@@ -123,7 +123,6 @@ snapshot-command-timed-out = { $program } timed out after { $seconds } s and was
 snapshot-command-skipped = it was not run, because the commands of other snapshots stalled for { $seconds } s
 pre-snapshot-command-failed = snapshot { $snapshot } of { $volumes } is only crash-consistent, as after a power failure, because the pre-snapshot command failed: { $reason }
 post-snapshot-command-failed = the post-snapshot command for snapshot { $snapshot } of { $volumes } failed: { $reason }. Hosts may still be quiesced: make sure that they resume
-import-unfinished = the import into volume { $volume } has not finished
 move-reason-administrator = an administrator requested it
 pairing-addresses-invalid = each machine needs one or two addresses of its own; a node also uses the port two above
 pairing-section-missing = this node belongs to a pair, but { $path } is missing or unreadable: restore it

@@ -20,7 +20,6 @@ replication-not-a-source = volume { $volume } is not sent from here: run this co
 replication-not-a-replica = volume { $volume } is the source, and is already writable: promote its replica on the other cluster
 replication-not-promoted = volume { $volume } is not a promoted replica: run `gemel replication promote` first, on the cluster that has the replica
 replication-source-full = there is no space for a snapshot of volume { $volume } in its pool or its quota
-replication-import-running = volume { $volume } is being imported
 replication-claim-deleted = volume { $volume } is no longer sent, because its claim is deleted
 replication-source-alive = its former source, remote { $remote }, is still running
 replica-promoted = volume { $volume } has been promoted there, and is not overwritten

@@ -365,3 +365,5 @@ power-on-battery = le nœud { $node } est sur batterie
 status-policy-failed = la politique { $policy } n’est pas entièrement appliquée : { $reason }
 volume-tier-without-fast-tier = encore sans effet sur le nœud { $node }, dont le pool n’a pas de niveau rapide : en ajouter un avec `gemel pool expand --fast DISK DISK --node { $node }`
 volume-tier-overflows = en partie sur les autres disques du nœud { $node } : les volumes épinglés occupent { $pinned }, et son niveau rapide offre { $capacity }. Épingler moins de volumes, ou agrandir ce niveau avec `gemel pool expand --fast`
+status-resize-failed = le volume { $volume } n’a pas encore sa nouvelle taille : { $reason }
+action-unblock-resize = corrigez cette cause, et le redimensionnement reprendra de lui-même

@@ -123,7 +123,6 @@ snapshot-command-timed-out = { $program } a dépassé le délai de { $seconds } 
 snapshot-command-skipped = elle n’a pas été exécutée, car les commandes d’autres instantanés sont restées bloquées { $seconds } s
 pre-snapshot-command-failed = l’instantané { $snapshot } de { $volumes } n’est cohérent que comme après une coupure de courant, car la commande pré-instantané a échoué : { $reason }
 post-snapshot-command-failed = la commande post-instantané a échoué pour l’instantané { $snapshot } de { $volumes } : { $reason }. Des hôtes sont peut-être encore figés : s’assurer qu’ils reprennent leur activité
-import-unfinished = l’import dans le volume { $volume } n’est pas terminé
 move-reason-administrator = un administrateur l’a demandé
 pairing-addresses-invalid = chaque machine a besoin d’une ou deux adresses propres ; un nœud utilise aussi le port supérieur de deux
 pairing-section-missing = ce nœud appartient à une paire, mais { $path } est absent ou illisible : restaurez-le

@@ -20,7 +20,6 @@ replication-not-a-source = le volume { $volume } n'est pas envoyé depuis ici : 
 replication-not-a-replica = le volume { $volume } est la source, déjà accessible en écriture : promouvez sa réplique sur l'autre cluster
 replication-not-promoted = le volume { $volume } n'est pas une réplique promue : lancez d'abord `gemel replication promote` sur le cluster qui a la réplique
 replication-source-full = il n'y a pas de place pour un instantané du volume { $volume } dans son pool ou son quota
-replication-import-running = le volume { $volume } est en cours d'importation
 replication-claim-deleted = le volume { $volume } n’est plus envoyé, car sa revendication est supprimée
 replication-source-alive = son ancienne source, le site distant { $remote }, fonctionne toujours
 replica-promoted = le volume { $volume } y a été promu, et n'est pas écrasé

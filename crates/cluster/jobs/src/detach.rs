@@ -3,8 +3,9 @@
 use crate::{BLOCK_BYTES, Due, Job, JobKind, Node, Progress, Remedy, STALL, Stepped, Steps, Turn, Wait};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::detach::{Detach, DetachStep};
-use gemel_cluster::state::migration::{Position, waits_for_migration};
+use gemel_cluster::state::migration::Position;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, VolumeKind};
 use gemel_message::{Message, message};
@@ -95,7 +96,7 @@ fn obstacle(state: &ControlState, node: &NodeName, clone: VolumeId) -> Option<Wa
     let mut behind = state.live_volumes().filter(|record| is_mirrored(record) && record.in_sync.len() < 2);
     match behind.any(|record| is_mirrored(clone) || !record.in_sync.contains(node)) {
         true => Some(Wait::for_mirror()),
-        false => waits_for_migration(state, clone).map(|reason| Remedy::None.because(reason)),
+        false => state.obstacle(clone, Act::ReadAll).map(|reason| Remedy::None.because(reason)),
     }
 }
 

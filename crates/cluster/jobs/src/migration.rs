@@ -45,7 +45,7 @@ impl<N: Migrator> Steps for Migrations<'_, N> {
 
     async fn step(&self, pass @ (phase, ..): &Self::Pass, turn: Turn) -> Result<Stepped, Wait> {
         let (node, state, volume, from) = (self.0, self.0.state(), turn.id.volume(), turn.from);
-        let known = state.volume_by_id(volume).zip(state.migrations().get(&volume));
+        let known = state.volume_by_id(volume).zip(state.migration(volume));
         let Some((record, own)) = known.filter(|(_, migration)| migration.phase == *phase) else {
             return Ok(Stepped::Idle);
         };
@@ -153,13 +153,7 @@ impl<N: Migrator> Migrations<'_, N> {
 
 /// The migrations that have not ended. That of a deleted volume rests, unless clones or protected snapshots need it.
 pub fn running(state: &ControlState) -> impl Iterator<Item = (&VolumeRecord, &Migration)> {
-    let active = state.migrations().iter().filter(|(_, migration)| migration.is_active());
-    active.filter_map(|(id, migration)| {
-        Some((
-            state.volume_by_id(*id).filter(|record| !record.is_deleted() || state.may_be_needed(*id))?,
-            migration,
-        ))
-    })
+    state.active_migrations().filter(|(record, _)| !record.is_deleted() || state.may_be_needed(record.id))
 }
 
 /// A migration as a node sees it.

@@ -3,7 +3,9 @@
 //!
 //! Guarantees: a job that waits or hangs holds up no other for long. A step is never dropped halfway while the runner runs.
 
-use std::collections::BTreeMap;
+use futures::FutureExt;
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -14,6 +16,7 @@ use crate::{BLOCK_BYTES, JobId, Node, Wait};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::sync::Mutex;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::job::JobKind;
 use gemel_cluster::state::migration::Position;
 use gemel_message::Message;
 
@@ -34,6 +37,8 @@ pub trait Steps {
     type Pass: Clone + PartialEq;
     /// The steps that run at once.
     const AT_ONCE: usize = 1;
+    /// How long a step that hangs keeps the others waiting, in seconds.
+    const MAX_TURN_SECONDS: u32 = 15;
     /// The longest delay after a failure, in seconds.
     const MAX_RETRY_SECONDS: f64 = 0.5;
 
@@ -42,6 +47,16 @@ pub trait Steps {
 
     /// Takes one step, which can be repeated.
     async fn step(&self, pass: &Self::Pass, turn: Turn) -> Result<Stepped, Wait>;
+
+    /// Whether a step begins although [`Self::AT_ONCE`] are running.
+    fn is_urgent(_: &Self::Pass) -> bool {
+        false
+    }
+
+    /// The delay after this many failures in a row, in seconds.
+    fn retry_seconds(&self, _: JobId, failures: u32) -> f64 {
+        Self::MAX_RETRY_SECONDS.min(f64::from(failures) / 2.0)
+    }
 
     /// Makes a cursor durable, if the kind keeps one.
     async fn save(&self, _: JobId, _: &Self::Pass, _: Position) -> Result<(), Message> {
@@ -79,12 +94,12 @@ pub enum Stepped {
     Idle,
 }
 
-/// The cursor of each job that is due, since when its pass is, and why its last step has failed.
+/// The cursor of each job that is due, since when its pass is, why its last step has failed, and whether it waits for its turn.
 // A lock because other threads list the jobs. Held only to copy.
 #[derive(Default)]
 pub struct Progress(Mutex<BTreeMap<JobId, Shown>>);
 
-type Shown = (u64, Instant, Option<Wait>);
+type Shown = (u64, Instant, Option<Wait>, bool);
 
 impl Progress {
     /// The block that a job has reached, if it is due.
@@ -101,6 +116,11 @@ impl Progress {
     pub fn failure(&self, id: JobId) -> Option<Wait> {
         self.0.lock().get(&id)?.2.clone()
     }
+
+    /// Whether a job of this kind waits for the step of another to end.
+    pub fn is_any_queued(&self, kind: JobKind) -> bool {
+        self.0.lock().iter().any(|(id, shown)| id.kind == kind && shown.3)
+    }
 }
 
 /// The runner's memory of one pass.
@@ -116,6 +136,7 @@ struct Task {
     last: (Instant, u64),
     /// The limit under which it began. A new limit does not apply to it.
     limit: Option<u64>,
+    is_queued: bool,
     failure: Option<Wait>,
     failures: u32,
     retry_at: Instant,
@@ -145,6 +166,52 @@ impl Runner<'_> {
         }
     }
 
+    /// Does periodic work at each whole second from now on. It is told how many it has missed.
+    pub async fn each_second(&self, mut work: impl AsyncFnMut(u32)) {
+        let mut due = self.runtime.now();
+        loop {
+            let missed = self.runtime.now().since(due).div_duration_f64(self.second) as u32;
+            work(missed).await;
+            due = due.after(self.second * (missed + 1));
+            self.runtime.sleep(due.since(self.runtime.now())).await;
+        }
+    }
+
+    /// Does work now, and again when the state has changed or the pause that it returns has passed.
+    pub async fn on_change(&self, mut work: impl AsyncFnMut() -> Duration) {
+        loop {
+            let changed = self.node.changed();
+            let pause = work().await;
+            select(changed, self.runtime.sleep(self.second.mul_f64(pause.as_secs_f64()))).await;
+        }
+    }
+
+    /// Starts the work that `due` returns once a second, beside what still runs. `due` gets the results of what has ended.
+    /// Work that is due together begins in portions, so that it does not flood the data plane. A slow piece holds up no other.
+    pub async fn fan_out<F: Future>(&self, mut due: impl FnMut(Vec<F::Output>) -> Vec<F>) {
+        let (mut queued, mut ended) = (VecDeque::new(), Vec::new());
+        let (mut quick, mut slow) = (FuturesUnordered::new(), FuturesUnordered::<Pin<Box<F>>>::new());
+        let mut tick = self.runtime.sleep(self.second).fuse();
+        loop {
+            while quick.len() < SLOTS
+                && let Some(work) = queued.pop_front()
+            {
+                quick.push(select(Box::pin(work), self.runtime.sleep(self.second / 4)));
+            }
+            futures::select_biased! {
+                first = quick.select_next_some() => match first {
+                    Either::Left((result, _)) => ended.push(result),
+                    Either::Right((_, work)) => slow.push(work),
+                },
+                result = slow.select_next_some() => ended.push(result),
+                () = tick => {
+                    queued.extend(due(std::mem::take(&mut ended)));
+                    tick = self.runtime.sleep(self.second).fuse();
+                }
+            }
+        }
+    }
+
     /// Carries out the jobs of one kind, until it is dropped.
     pub async fn run<K: Steps>(&self, kind: K) {
         let (mut tasks, mut steps, mut count) = (Vec::new(), FuturesUnordered::new(), 0);
@@ -152,7 +219,7 @@ impl Runner<'_> {
             let (changed, state, now) = (self.node.changed(), self.node.state(), self.runtime.now());
             tasks = self.follow(tasks, kind.due(&state));
             let is_busy = |task: &Task| {
-                task.running.is_some() && now.since(task.last.0) < self.second * MAX_TURN_SECONDS
+                task.running.is_some() && now.since(task.last.0) < self.second * K::MAX_TURN_SECONDS
             };
             let (mut busy, mut pause) =
                 (tasks.iter().filter(|(_, task)| is_busy(task)).count(), self.second / 4);
@@ -165,9 +232,10 @@ impl Runner<'_> {
                     .filter(|_| limit == task.limit)
                     .map_or(Duration::ZERO, |limit| self.second.mul_f64(task.last.1 as f64 / limit as f64));
                 let ready_at = task.retry_at.max(task.last.0.after(rest));
+                task.is_queued = now >= ready_at && busy >= K::AT_ONCE && !K::is_urgent(&due.pass);
                 if now < ready_at {
                     pause = pause.min(ready_at.since(now));
-                } else if busy < K::AT_ONCE {
+                } else if !task.is_queued {
                     let turn = Turn {
                         id: due.id,
                         from: task.cursor.unwrap_or(due.from),
@@ -186,8 +254,9 @@ impl Runner<'_> {
             if let Either::Left((Some((number, result)), _)) =
                 select(results.next(), select(changed, self.runtime.sleep(pause))).await
             {
-                let task = tasks.iter_mut().find(|(_, task)| task.running == Some(number));
-                task.into_iter().for_each(|(_, task)| self.record(task, &result, K::MAX_RETRY_SECONDS));
+                if let Some((due, task)) = tasks.iter_mut().find(|(_, task)| task.running == Some(number)) {
+                    self.record(task, &result, |failures| kind.retry_seconds(due.id, failures));
+                }
                 self.runtime.give_way().await;
             }
         }
@@ -200,7 +269,10 @@ impl Runner<'_> {
         let mut tasks = Vec::from_iter(due.into_iter().map(|due| {
             let same = known.remove(&due.id).filter(|(pass, _)| *pass == due.pass);
             let task = same.map_or(Task { since: now, saved_at: now, ..Task::default() }, |(_, task)| task);
-            shown.insert(due.id, (task.cursor.unwrap_or(due.from).block, task.since, task.failure.clone()));
+            shown.insert(
+                due.id,
+                (task.cursor.unwrap_or(due.from).block, task.since, task.failure.clone(), task.is_queued),
+            );
             (due, task)
         }));
         shown.retain(|id, _| !known.contains_key(id));
@@ -208,7 +280,7 @@ impl Runner<'_> {
         tasks
     }
 
-    fn record(&self, task: &mut Task, result: &Result<Stepped, Wait>, max_retry_seconds: f64) {
+    fn record(&self, task: &mut Task, result: &Result<Stepped, Wait>, retry_seconds: impl Fn(u32) -> f64) {
         (task.running, task.failure) = (None, result.as_ref().err().cloned());
         task.failures = if result.is_ok() { 0 } else { task.failures.saturating_add(1) };
         let seconds = match result {
@@ -220,7 +292,7 @@ impl Runner<'_> {
                 task.cursor = None;
                 0.1
             }
-            Err(_) => max_retry_seconds.min(f64::from(task.failures) / 2.0),
+            Err(_) => retry_seconds(task.failures),
         };
         task.retry_at = self.runtime.now().after(self.second.mul_f64(seconds));
     }
@@ -240,5 +312,5 @@ async fn take_step<K: Steps>(
 }
 
 const SAVE_SECONDS: u32 = 2;
-/// A step that hangs keeps the others waiting no longer than this.
-const MAX_TURN_SECONDS: u32 = 15;
+/// The pieces of periodic work that begin at once.
+const SLOTS: usize = 16;

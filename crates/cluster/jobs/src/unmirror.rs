@@ -3,7 +3,9 @@
 use crate::{Due, Job, JobKind, Node, Progress, Stepped, Steps, Turn, Wait};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
+use gemel_cluster::state::VolumeKind;
 use gemel_cluster::state::redundancy::RedundancyCommand;
+use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 
 /// A node's pool.
@@ -22,13 +24,13 @@ impl<N: Unmirrorer> Steps for Unmirrors<'_, N> {
     type Pass = u32;
 
     fn due(&self, state: &ControlState) -> Vec<Due<u32>> {
-        let own = state.former_replicas().iter().filter(|(_, (node, _))| node == self.0.name());
+        let own = former_replicas(state, self.0.name());
         // Clones come before their origins.
-        own.map(|(&id, &(_, pass))| Due {
-            id: JobKind::Unmirror.of(id, 0),
+        own.map(|(record, pass)| Due {
+            id: JobKind::Unmirror.of(record.id, 0),
             pass,
             from: Default::default(),
-            rank: (!id.0).into(),
+            rank: (!record.id.0).into(),
         })
         .collect()
     }
@@ -39,8 +41,8 @@ impl<N: Unmirrorer> Steps for Unmirrors<'_, N> {
         node.apply(Command::Batch(Vec::new())).await?;
         node.check_dispensable(volume).await?;
         let state = node.state();
-        if state.former_replicas().get(&volume).is_some_and(|(_, since)| *since == epoch)
-            && state.volume_by_id(volume).is_none_or(|record| record.recovery.is_none())
+        if former_replicas(&state, node.name())
+            .any(|(record, since)| (record.id, since) == (volume, epoch) && record.recovery.is_none())
         {
             node.free_copy(volume).await?;
             node.apply(RedundancyCommand::Freed { volume, epoch }.into()).await?;
@@ -51,16 +53,19 @@ impl<N: Unmirrorer> Steps for Unmirrors<'_, N> {
 
 /// The copies that a node has yet to free.
 pub fn jobs(state: &ControlState, (node, progress): (&NodeName, &Progress)) -> Vec<Job> {
-    let own = state
-        .former_replicas()
-        .iter()
-        .filter(|(_, (of, _))| of == node)
-        .map(|(id, _)| JobKind::Unmirror.of(*id, 0));
-    own.filter_map(|id| {
-        Some(Job {
-            wait: progress.failure(id),
-            ..Job::new(id, &state.volume_by_id(id.volume())?.name, "finishing")
-        })
+    let own = former_replicas(state, node).map(|(record, _)| {
+        let id = JobKind::Unmirror.of(record.id, 0);
+        Job { wait: progress.failure(id), ..Job::new(id, &record.name, "finishing") }
+    });
+    own.collect()
+}
+
+/// Each with the epoch in which the volume became local.
+fn former_replicas<'a>(
+    state: &'a ControlState,
+    node: &NodeName,
+) -> impl Iterator<Item = (&'a VolumeRecord, u32)> {
+    state.volumes_of(VolumeKind::Unmirrored).filter_map(move |record| {
+        record.former_replica.as_ref().filter(|(of, _)| of == node).map(|(_, epoch)| (record, *epoch))
     })
-    .collect()
 }

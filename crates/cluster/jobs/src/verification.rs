@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::damage::{AffectedData, VerifiedPart};
 use crate::{Due, Job, JobKind, Progress, Remedy, Stepped, Steps, Turn, Wait};
 use gemel_base::units::VolumeId;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, message};
@@ -160,7 +161,7 @@ impl Verification {
 
 /// Why the copies of a volume cannot be compared now.
 pub fn obstacle(state: &ControlState, record: &VolumeRecord) -> Option<Wait> {
-    let migration = gemel_cluster::state::migration::waits_for_migration(state, record);
+    let migration = state.obstacle(record, Act::ReadAll);
     let is_alone = record.redundancy == Redundancy::Mirrored && record.in_sync.len() < 2;
     migration
         .map(|reason| Remedy::None.because(reason))

@@ -15,8 +15,8 @@ use gemel_base::runtime::{Instant, LocalBoxFuture, RuntimeHandle};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::name::NodeName;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::migration::{Migration, waits_for_migration};
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord, Watermark};
 use gemel_message::Message;
 use gemel_mirror::verify::Verified;
@@ -138,11 +138,11 @@ impl<S: LocalStore + 'static> Node<S> {
         let is_in_maintenance =
             |wanted: &NodeName| state.nodes().any(|(name, node)| name == wanted && node.is_in_maintenance);
         self.shared.in_maintenance.set((is_in_maintenance(&services.own), is_in_maintenance(&services.peer)));
-        let is_any_migrating = state.migrations().values().any(Migration::is_active);
+        let is_any_migrating = state.active_migrations().next().is_some();
         let migrating = state
             .volumes()
             .take_while(|_| is_any_migrating)
-            .filter(|volume| waits_for_migration(state, volume).is_some());
+            .filter(|volume| !state.allows(volume, Act::ReadAll));
         self.shared.migrating.replace(migrating.map(|record| record.id).collect());
         self.shared.resync_pace.limit(state.settings().resync_limit_bytes_per_second);
         let records = changed.iter().filter_map(|id| state.shared_volume(*id));

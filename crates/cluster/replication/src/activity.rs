@@ -58,7 +58,7 @@ impl Activities {
         self.0.lock().get(&volume).cloned().unwrap_or_default()
     }
 
-    /// That of the switches.
+    /// That of the runner.
     pub(super) fn progress(&self) -> &gemel_jobs::Progress {
         &self.1
     }

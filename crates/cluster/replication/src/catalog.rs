@@ -78,8 +78,7 @@ impl Announcement {
                 let entry = Entry {
                     machine: machine.clone(),
                     policy: policy.cloned(),
-                    settings: has_settings
-                        .then(|| gemel_cluster::state::catalog::DiskSettings::of(state, record)),
+                    settings: has_settings.then(|| gemel_cluster::state::catalog::DiskSettings::of(record)),
                     is_automatic,
                     ..entry_of(record)
                 };
@@ -182,7 +181,7 @@ fn former_machine(state: &ControlState, record: &VolumeRecord) -> Option<String>
 pub(super) fn entry_of(record: &VolumeRecord) -> Entry {
     Entry {
         name: record.name.clone(),
-        labels: record.labels.clone(),
+        labels: record.shown_labels(),
         description: record.description.clone(),
         machine: record.name.to_string(),
         policy: None,

@@ -80,6 +80,8 @@ pub struct Replicator<S> {
     started: Instant,
     activities: Activities,
     workers: RefCell<BTreeMap<VolumeId, schedule::Worker>>,
+    /// Dropping these wakes the runner.
+    sleepers: RefCell<Vec<oneshot::Sender<()>>>,
     /// Serializes the writers of each replica. A volume's number is its range.
     writers: Rc<RangeLock>,
     /// Dropping a sender asks the volume's current writer to stop.
@@ -110,6 +112,7 @@ impl<S: Site> Replicator<S> {
             second,
             activities,
             workers: RefCell::default(),
+            sleepers: RefCell::default(),
             writers: Rc::default(),
             preemptions: RefCell::default(),
             inbound: RefCell::default(),

@@ -5,20 +5,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
 
 use super::admission::refused;
 use super::incoming::{copy_of, is_taking_copy, origin_of};
 use super::points::cut_name;
 use super::records::{Group, cut_group, superseded};
+use super::switch::Switches;
 use super::{Failure, FailureKind, Pressure, Replicator, Site};
 use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
+use gemel_cluster::name::NodeName;
 use gemel_cluster::name::RemoteName;
+use gemel_cluster::state::Act;
+use gemel_cluster::state::Command;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::migration::waits_for_migration;
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_cluster::state::replication::{Cut, Replication, ReplicationRole, SourceState};
 use gemel_cluster::state::volume::VolumeRecord;
+use gemel_jobs::{Due, JobId, JobKind, Node, Runner, Stepped, Steps, Turn, Wait};
+use gemel_message::Message;
 use gemel_message::message;
 
 /// This node's memory of one volume.
@@ -26,20 +37,49 @@ use gemel_message::message;
 pub(super) struct Worker {
     /// The route on which the remote last served the volume.
     pub(super) route: usize,
-    running: Option<Work>,
-    /// Whether work is due but too much is running.
-    is_waiting: bool,
-    failures: u32,
+    running: Option<Attempt>,
+    /// When the last attempt has ended. The volume that has waited longest goes first.
+    ended_at: Instant,
     /// Since when attempts have failed without progress, and the bytes that had been sent by then.
     failing_since: Option<(Instant, u64)>,
     /// The key of the remote. What a replaced remote has said counts for nothing.
     key: Option<KeyFingerprint>,
-    /// The kind of work and the number of requests at the last attempt. If they change, there is no delay.
-    attempted: Option<(Work, u64)>,
-    retry_at: Instant,
+    /// The number of requests at the last attempt.
+    requests: Option<u64>,
     check_at: Instant,
     /// The record's revision when its snapshots were last tidied, and when that is due again anyway.
     tidied: (u64, Instant),
+}
+
+/// The work, the number of requests and the remote's key. If one of them changes, there is no delay after a failure.
+type Attempt = (Work, u64, Option<KeyFingerprint>);
+
+/// The replication of the volumes that a node serves.
+struct Transfers<'a, S>(&'a Replicator<S>);
+
+impl<S: Site> Steps for Transfers<'_, S> {
+    type Pass = Attempt;
+    const AT_ONCE: usize = 8;
+    /// A transfer ends its turn by itself.
+    const MAX_TURN_SECONDS: u32 = u32::MAX;
+
+    fn due(&self, state: &ControlState) -> Vec<Due<Attempt>> {
+        self.0.due_work(state)
+    }
+
+    async fn step(&self, attempt: &Attempt, turn: Turn) -> Result<Stepped, Wait> {
+        Box::pin(self.0.attempt(turn.id.volume(), attempt)).await
+    }
+
+    fn is_urgent((work, ..): &Attempt) -> bool {
+        matches!(work, Work::Promote | Work::TakeCopy)
+    }
+
+    fn retry_seconds(&self, job: JobId, failures: u32) -> f64 {
+        let is_transient =
+            self.0.activities.of(job.volume()).problem.is_none_or(|problem| problem.kind.is_transient());
+        failures.saturating_pow(2).min(if is_transient { MAX_RETRY_SECONDS } else { CHECK_SECONDS }).into()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,33 +98,27 @@ enum Work {
 impl<S: Site> Replicator<S> {
     /// Replicates the volumes that this node serves, until the task is dropped.
     pub async fn run(self: Rc<Self>) {
-        let working = async {
-            self.question_sources().await;
-            loop {
-                let is_idle = self.start_due_work();
-                self.runtime.sleep(if is_idle { self.second / 2 } else { self.second / 10 }).await;
-            }
+        let runner = Runner {
+            node: &*self,
+            runtime: &*self.runtime,
+            second: self.second,
+            progress: self.activities.progress(),
         };
-        let tidying = async {
-            loop {
-                self.tidy_all().await;
-                self.runtime.sleep(self.second / 2).await;
-            }
-        };
-        // Host writes may be waiting for this, so nothing else delays it.
-        let relieving = async {
-            loop {
-                self.relieve_all().await;
-                self.runtime.sleep(self.second / 2).await;
-            }
-        };
-        let announcing = async {
-            loop {
-                self.start_announcements();
-                self.runtime.sleep(self.second / 2).await;
-            }
-        };
-        futures::future::join5(working, tidying, relieving, announcing, Box::pin(self.run_switches())).await;
+        let pause = Duration::from_millis(500);
+        futures::future::join5(
+            self.question_sources().then(|()| runner.run(Transfers(&self))),
+            runner.repeat(pause, || self.tidy_all()),
+            // Host writes may be waiting for this, so nothing else delays it.
+            runner.repeat(pause, || self.relieve_all()),
+            runner.repeat(pause, async || self.start_announcements()),
+            Box::pin(runner.run(Switches(&self))),
+        )
+        .await;
+    }
+
+    /// Has the runner look at once for work that is due.
+    pub fn wake(&self) {
+        self.sleepers.borrow_mut().clear();
     }
 
     /// Asks the remote about the volumes that have another name there, because an announcement may have changed it.
@@ -103,103 +137,85 @@ impl<S: Site> Replicator<S> {
 
     /// Whether a volume waits for a running transfer to end.
     pub(super) fn is_any_waiting(&self) -> bool {
-        self.workers.borrow().values().any(|worker| worker.is_waiting)
+        self.activities.progress().is_any_queued(JobKind::Replication)
     }
 
-    /// Starts the work that is due, without waiting for [`Self::run`] to notice. Returns whether nothing is running.
-    pub fn start_due_work(self: &Rc<Self>) -> bool {
-        let (now, now_ms) = (self.runtime.now(), self.now_ms());
+    fn due_work(&self, state: &ControlState) -> Vec<Due<Attempt>> {
+        let (now, now_ms, node) = (self.runtime.now(), self.now_ms(), self.site.node());
+        let is_served = |id| {
+            state
+                .volume_by_id(id)
+                .is_some_and(|record| record.primary == *node && record.replication.is_some())
+        };
         let mut workers = self.workers.borrow_mut();
-        let mut due = self.site.state(|state| {
-            let is_served = |id| {
-                let is_primary =
-                    state.volume_by_id(id).is_some_and(|record| record.primary == *self.site.node());
-                is_primary && state.replication(id).is_some()
-            };
-            workers.retain(|id, worker| worker.running.is_some() || is_served(*id));
-            self.activities.retain(is_served);
-            self.verifications.retain(is_served);
-            let (mut due, mut groups) = (Vec::new(), Summaries::new());
-            let wanted = wanted_groups(state, now_ms);
-            for (record, own) in
-                state.replications().filter(|(record, _)| record.primary == *self.site.node())
-            {
-                let worker = workers.entry(record.id).or_default();
-                worker.is_waiting = false;
-                if worker.running.is_some() {
-                    continue;
-                }
-                let key = state.remote(&own.remote).ok().map(|remote| &remote.key);
-                if worker.key.as_ref() != key {
-                    worker.key = key.cloned();
-                    (worker.check_at, worker.retry_at) = Default::default();
-                    self.activities.update(record.id, |activity| activity.is_confirmed = false);
-                }
-                let requests = own.source().map_or(0, |source| source.requests);
-                if own.source().is_some() && !state.joins_cuts(record) {
-                    let reason = waits_for_migration(state, record).unwrap_or_else(|| match record.origin {
-                        _ if record.is_retired() => {
-                            message!("replication-claim-deleted", volume = record.name)
-                        }
-                        Some(_) => message!("migration-left-errors-in-clone", volume = record.name),
-                        None => message!("migration-left-errors", volume = record.name),
-                    });
-                    self.activities.set_problem(record.id, Some(refused(reason)), (now_ms, requests));
-                    worker.check_at = Instant::default();
-                    continue;
-                }
-                let is_asked = worker.attempted.is_some_and(|(_, known)| known != requests)
-                    && own.source().is_some_and(|source| source.is_sent);
-                let check = own.source().filter(|_| now >= worker.check_at || is_asked).map(|_| Work::Check);
-                let attempt = (!own.standing().is_current())
-                    .then_some(Work::Check)
-                    .or_else(|| next_work(state, record, own, &wanted, &mut groups))
-                    .or(check)
-                    .map(|work| (work, requests));
-                if let Some(attempt) =
-                    attempt.filter(|_| now >= worker.retry_at || attempt != worker.attempted)
-                {
-                    due.push((worker.retry_at, record.id, attempt));
-                }
+        workers.retain(|id, worker| worker.running.is_some() || is_served(*id));
+        self.activities.retain(is_served);
+        self.verifications.retain(is_served);
+        let (mut due, mut groups, wanted) = (Vec::new(), Summaries::new(), wanted_groups(state, now_ms));
+        let job = |id, pass, worker: &Worker| Due {
+            id: JobKind::Replication.of(id, 0),
+            pass,
+            from: Default::default(),
+            rank: worker.ended_at.0,
+        };
+        for (record, own) in state.replications().filter(|(record, _)| record.primary == *node) {
+            let worker = workers.entry(record.id).or_default();
+            if let Some(attempt) = worker.running.clone() {
+                due.push(job(record.id, attempt, worker));
+                continue;
             }
-            due
-        });
-        // The volume that has waited longest goes first.
-        due.sort_by_key(|(since, id, _)| (*since, *id));
-        let mut running = workers.values().filter(|worker| worker.running.is_some()).count();
-        for (_, id, (work, requests)) in due {
-            let worker = workers.entry(id).or_default();
-            worker.is_waiting = running >= MAX_RUNNING && !matches!(work, Work::Promote | Work::TakeCopy);
-            if !worker.is_waiting {
-                (worker.running, worker.attempted) = (Some(work), Some((work, requests)));
-                running += 1;
-                self.runtime.spawn(Box::pin(self.clone().attempt(id, work, requests)));
+            let key = state.remote(&own.remote).ok().map(|remote| &remote.key);
+            if worker.key.as_ref() != key {
+                (worker.key, worker.check_at) = (key.cloned(), Instant::default());
+                self.activities.update(record.id, |activity| activity.is_confirmed = false);
             }
+            let requests = own.source().map_or(0, |source| source.requests);
+            if own.source().is_some() && !state.joins_cuts(record) {
+                let reason = state.obstacle(record, Act::ReadAll).unwrap_or_else(|| match record.origin {
+                    _ if record.is_retired() => message!("replication-claim-deleted", volume = record.name),
+                    Some(_) => message!("migration-left-errors-in-clone", volume = record.name),
+                    None => message!("migration-left-errors", volume = record.name),
+                });
+                self.activities.set_problem(record.id, Some(refused(reason)), (now_ms, requests));
+                worker.check_at = Instant::default();
+                continue;
+            }
+            let is_asked = worker.requests.is_some_and(|known| known != requests)
+                && own.source().is_some_and(|source| source.is_sent);
+            let check = own.source().filter(|_| now >= worker.check_at || is_asked).map(|_| Work::Check);
+            let work = (!own.standing().is_current())
+                .then_some(Work::Check)
+                .or_else(|| next_work(state, record, own, &wanted, &mut groups))
+                .or(check);
+            due.extend(work.map(|work| job(record.id, (work, requests, key.cloned()), worker)));
         }
-        running == 0
+        due
     }
 
-    async fn attempt(self: Rc<Self>, id: VolumeId, work: Work, requests: u64) {
+    async fn attempt(&self, id: VolumeId, attempt @ &(work, requests, _): &Attempt) -> Result<Stepped, Wait> {
+        match self.workers.borrow_mut().entry(id).or_default() {
+            // The volume has left this node and come back meanwhile.
+            Worker { running: Some(_), .. } => return Ok(Stepped::Idle),
+            worker => (worker.running, worker.requests) = (Some(attempt.clone()), Some(requests)),
+        }
         let problem = self.work_on(id, work).await.err().filter(|failure| *failure != superseded());
         let problem = problem.map(|problem| self.explain(id, problem));
-        {
-            let mut workers = self.workers.borrow_mut();
-            let worker = workers.entry(id).or_default();
-            worker.running = None;
-            worker.failures = if problem.is_some() { worker.failures.saturating_add(1) } else { 0 };
-            let (now, sent) = (self.runtime.now(), self.activities.of(id).wire_bytes);
-            let since = worker.failing_since.filter(|(_, then)| *then == sent).unwrap_or((now, sent));
-            worker.failing_since = problem.is_some().then_some(since);
-            let is_overdue = problem.is_some() && now.since(since.0) >= self.second * OVERDUE_SECONDS;
-            self.activities.update(id, |activity| activity.is_overdue = is_overdue);
-            let is_transient = problem.as_ref().is_none_or(|problem| problem.kind.is_transient());
-            let max_seconds = if is_transient { MAX_RETRY_SECONDS } else { CHECK_SECONDS };
-            worker.retry_at = self.after(worker.failures.saturating_pow(2).min(max_seconds));
-            let is_checked = problem.is_none() && self.activities.of(id).is_confirmed;
-            worker.check_at = self.after(if is_checked { CHECK_SECONDS } else { 1 });
-        }
-        self.activities.set_problem(id, problem, (self.now_ms(), requests));
-        self.start_due_work();
+        let mut workers = self.workers.borrow_mut();
+        let worker = workers.entry(id).or_default();
+        let (now, sent) = (self.runtime.now(), self.activities.of(id).wire_bytes);
+        let since = worker.failing_since.filter(|(_, then)| *then == sent).unwrap_or((now, sent));
+        (worker.running, worker.ended_at, worker.failing_since) =
+            (None, now, problem.is_some().then_some(since));
+        let is_overdue = problem.is_some() && now.since(since.0) >= self.second * OVERDUE_SECONDS;
+        self.activities.update(id, |activity| activity.is_overdue = is_overdue);
+        // A check that has failed stays due, so that the runner counts its failures.
+        worker.check_at = self.after(match problem {
+            Some(_) => u32::from(work != Work::Check),
+            None if self.activities.of(id).is_confirmed => CHECK_SECONDS,
+            None => 1,
+        });
+        self.activities.set_problem(id, problem.clone(), (self.now_ms(), requests));
+        problem.map_or(Ok(Stepped::Idle), |problem| Err(problem.into()))
     }
 
     /// Points to the incoming copy, if that is why a source is refused.
@@ -318,12 +334,12 @@ impl<S: Site> Replicator<S> {
         self.announce(&own.remote).await?;
         let members = |state: &ControlState| {
             let group = cut_group(state, record.id)?;
-            let sized =
-                group.keys().filter_map(|id| state.volume_by_id(*id)).map(|record| match record.import {
-                    None => Ok((record.id, record.size_bytes)),
-                    Some(_) => Err(FailureKind::Stale
-                        .because(message!("replication-import-running", volume = record.name))),
-                });
+            let sized = group.keys().filter_map(|id| state.volume_by_id(*id)).map(|record| {
+                let obstacle = state.obstacle(record, Act::Capture);
+                obstacle.map_or(Ok((record.id, record.size_bytes)), |reason| {
+                    Err(FailureKind::Stale.because(reason))
+                })
+            });
             Ok::<_, Failure>((sized.collect::<Result<Vec<_>, _>>()?, group))
         };
         // A request that arrives from now on is not served by this cut.
@@ -408,6 +424,35 @@ impl<S: Site> Replicator<S> {
             let is_old = now_ms.abs_diff(activity.problem_unix_ms) > u64::from(CHECK_SECONDS) * 3000;
             activity.problem.take_if(|problem| is_old && problem.kind == FailureKind::Diverged);
         });
+    }
+}
+
+impl<S: Site> Node for Replicator<S> {
+    fn name(&self) -> &NodeName {
+        self.site.node()
+    }
+
+    fn state(&self) -> Arc<ControlState> {
+        self.site.shared_state()
+    }
+
+    fn changed(&self) -> LocalBoxFuture<'_, ()> {
+        let (sleeper, woken) = oneshot::channel();
+        let mut sleepers = self.sleepers.borrow_mut();
+        sleepers.retain(|other| !other.is_canceled());
+        sleepers.push(sleeper);
+        woken.map(drop).boxed_local()
+    }
+
+    fn apply(&self, command: Command) -> LocalBoxFuture<'_, Result<(), Message>> {
+        self.site
+            .apply_batch(vec![command])
+            .map(|applied| applied.map_err(|failure| failure.message))
+            .boxed_local()
+    }
+
+    fn room(&self) -> LocalBoxFuture<'_, u64> {
+        std::future::ready(0).boxed_local()
     }
 }
 
@@ -497,8 +542,6 @@ fn sources(group: &mut Group) -> impl Iterator<Item = (VolumeId, &mut SourceStat
     })
 }
 
-/// Volumes that a node works on at a time.
-const MAX_RUNNING: usize = 8;
 const CHECK_SECONDS: u32 = 60;
 /// How long a source may fail to reach its remote before that is an alert, whatever the objective.
 const OVERDUE_SECONDS: u32 = 300;

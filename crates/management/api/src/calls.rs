@@ -621,6 +621,11 @@ macro_rules! calls {
                             let request = Request::from_parts(metadata, extensions, intent::decode::<$Request>(&request)?);
                             self.run_audited(stringify!($method), request).await.map(drop)
                         })*
+                        "write_volume" => {
+                            let actor = actor_of(&mut Request::from_parts(metadata, extensions, ()))?;
+                            self.admit(&actor, Role::Administrator, None, &name)?;
+                            self.service.plan_import(&intent::decode(&request)?).await
+                        }
                         _ => Err(error::status(Code::InvalidArgument, message!("call-unknown", name))),
                     }
                 };

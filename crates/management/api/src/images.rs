@@ -8,12 +8,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use gemel_base::units::VolumeId;
+use gemel_plan::volumes::import::refuse_in_use;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::calls::audit::WrittenVolume;
 use super::management::{ManagementService, explain_connection_error};
-use gemel_cluster::name::VolumeName;
-use gemel_control::control::{Allowance, Refusal, images, status};
+use gemel_control::control::{Allowance, Refusal, status};
 use gemel_message::message;
 use gemel_node::peer_clients::{forwarded, is_forwarded};
 use gemel_rpc::error;
@@ -65,10 +65,11 @@ impl ManagementService {
             response.extensions_mut().insert(written);
             response
         };
-        if !was_forwarded {
-            self.check_unused(&first.volume).await?;
-        }
         if let Some(mut other) = self.forwarding_client(primary, was_forwarded).await? {
+            // A node that runs 1.1.0 counts only its own sessions.
+            let sessions = self.sessions_of(&first.volume).await?;
+            refuse_in_use(&first.volume.parse().map_err(|error| status(Refusal::from(error)))?, sessions)
+                .map_err(status)?;
             // Relay the stream until it ends. An error also ends it on the other node.
             let (sender, receiver) = mpsc::channel(1);
             tokio::spawn(async move {
@@ -83,6 +84,7 @@ impl ManagementService {
             gemel_rpc::intent::current().unwrap_or_default().attach(&mut request);
             return relay(other.write_volume(request).await).map(named);
         }
+        self.plan_import(&first).await?;
         let answers =
             self.control.imports.write_volume(first, allowance, Box::pin(pieces)).await.map_err(status)?;
         Ok(named(Response::new(Box::pin(ReceiverStream::new(answers)))))
@@ -120,13 +122,6 @@ impl ManagementService {
             *counts.entry(VolumeId(source.volume_id)).or_default() += source.sessions;
         }
         Ok(counts)
-    }
-
-    /// Refuses if hosts are logged in to the volume on any reachable node.
-    pub(super) async fn check_unused(&self, volume: &str) -> Result<(), Status> {
-        let name: VolumeName = volume.parse().map_err(|error| status(Refusal::from(error)))?;
-        let sessions = self.sessions_of(volume).await?;
-        images::refuse_in_use(&name, sessions).map_err(status)
     }
 
     /// The number of host sessions to a volume, on all reachable nodes.

@@ -9,9 +9,9 @@ use super::client::Client;
 use super::cluster::args::ClusterVerb;
 use super::commands::Output;
 use super::error::CliError;
-use gemel_model::impact::{Effect, Verdict};
+use gemel_model::impact::Verdict;
 use gemel_rpc::intent::{self, DryRun, Intent};
-use gemel_rpc::management::{Consequence, GetImpactRequest, GetVolumeRequest, Impact};
+use gemel_rpc::management::{GetImpactRequest, Impact};
 use gemel_service::terminal;
 
 /// Runs a command, or prints the plans of its first changes.
@@ -20,8 +20,11 @@ pub async fn run(
     output: Output,
     command: impl Future<Output = Result<u8, CliError>>,
 ) -> Result<u8, CliError> {
-    let intent =
-        Intent { accepts_loss, warn: Some(|warning| terminal::notice(&format!("warning: {warning}"))) };
+    let intent = Intent {
+        accepts_loss,
+        revision: None,
+        warn: Some(|warning| terminal::notice(&format!("warning: {warning}"))),
+    };
     if !is_dry_run {
         return intent.carry_out(command).await;
     }
@@ -98,24 +101,6 @@ pub(crate) async fn warn_of_import(client: &mut Client, file: &Path, node: Optio
         }))
         .await;
     }
-}
-
-/// The plan of an import into an existing volume. The node plans no streams.
-pub(crate) async fn of_import(client: &mut Client, file: &Path, volume: &str) -> Result<Impact, CliError> {
-    if client.get_volume(GetVolumeRequest { name: volume.to_owned() }).await?.get_ref().sessions > 0 {
-        return Err(CliError::Refused(format!("volume {volume} has host sessions: log the hosts out first")));
-    }
-    let overwritten = Consequence {
-        effect: Effect::Data.name().to_owned(),
-        loss: true,
-        intended: true,
-        volumes: vec![volume.to_owned()],
-        message: format!("volume {volume}: its contents are overwritten"),
-        ..Consequence::default()
-    };
-    let (act, verdict) =
-        (format!("volume import {} {volume}", file.display()), Verdict::GoesAhead.name().to_owned());
-    Ok(Impact { act, consequences: vec![overwritten], verdict, ..Impact::default() })
 }
 
 fn plan_text(plan: &Impact) -> String {

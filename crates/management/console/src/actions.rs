@@ -156,8 +156,9 @@ impl Submission {
             return Ok(self.finish(is_delivered, results, page));
         }
         let request = Value::Object(request);
-        let answer =
-            Intent { accepts_loss, warn: None }.carry_out(self.call(call.name, request.clone())).await?;
+        let answer = Intent { accepts_loss, ..Intent::default() }
+            .carry_out(self.call(call.name, request.clone()))
+            .await?;
         let notice = success::notice(call.name, &request, &answer, self.language);
         let page = success::page(call.name, &request, &answer.value).unwrap_or_else(|| page.to_owned());
         Ok(self.finish(true, notice, &page))

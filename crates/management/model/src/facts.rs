@@ -75,6 +75,8 @@ pub struct PoolFacts {
     pub counted_bytes: BTreeMap<VolumeId, u64>,
     /// The part of that which is current data, after compression, for the volumes that have recovery points.
     pub data_bytes: BTreeMap<VolumeId, u64>,
+    /// Each volume's current data, before compression.
+    pub current_bytes: BTreeMap<VolumeId, u64>,
     /// What is about to be written.
     pub incoming_bytes: u64,
     /// The volumes that have recovery points.
@@ -186,6 +188,12 @@ impl PoolFacts {
                 .iter()
                 .filter(|volume| volume.moments > 0)
                 .map(|volume| volume.id)
+                .collect(),
+            current_bytes: report
+                .volumes
+                .iter()
+                .filter(|volume| volume.used_bytes > 0)
+                .map(|volume| (volume.id, volume.used_bytes))
                 .collect(),
             incoming_bytes: 0,
             parity: outlook.parity,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
-use gemel_cluster::state::migration::waits_for_migration;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_node::floating;
 use gemel_node::volume_access::{VolumeAccess, volume_access};
@@ -30,7 +30,7 @@ impl Facts {
         let home = record
             .home
             .as_ref()
-            .filter(|_| !record.is_being_imported() && waits_for_migration(&self.state, record).is_none());
+            .filter(|_| !record.is_being_imported() && self.state.allows(record, Act::ReadAll));
         let planned = moved.or(home).filter(|_| self.is_linked);
         let candidates =
             || planned.into_iter().chain([&record.primary]).chain(&record.in_sync).filter(is_able);

@@ -19,6 +19,9 @@ use crate::facts::Facts;
 pub(crate) struct Forecast {
     /// What its volumes need beyond its capacity.
     pub lacking_bytes: u64,
+    /// What they store, and that with their unused reservations.
+    pub used_bytes: u64,
+    pub promised_bytes: u64,
     /// The deleted volumes that it purges.
     pub purged: BTreeSet<VolumeId>,
     /// The volumes that lose recovery points.
@@ -26,6 +29,27 @@ pub(crate) struct Forecast {
 }
 
 impl Facts {
+    /// Whether all nodes have reported their pools.
+    pub fn has_all_pools(&self) -> bool {
+        self.state.nodes().all(|(node, _)| self.pool(node).is_some())
+    }
+
+    /// A volume's current data, before and after compression.
+    pub fn current_bytes(&self, record: &VolumeRecord) -> (u64, u64) {
+        let Some(pool) = self.pool(&record.primary) else { return (0, 0) };
+        let plain_bytes = pool.current_bytes.get(&record.id).copied().unwrap_or(0);
+        (plain_bytes, plain_bytes.min(pool.stored(record.id)))
+    }
+
+    /// What a volume's quota has left.
+    pub fn quota_left(&self, record: &VolumeRecord) -> u64 {
+        let counted = self.pool(&record.primary).and_then(|pool| pool.counted_bytes.get(&record.id));
+        match record.quota_in_effect() {
+            0 => u64::MAX,
+            quota_bytes => quota_bytes.saturating_sub(counted.copied().unwrap_or(0)),
+        }
+    }
+
     pub(crate) fn forecast(&self, node: &NodeName) -> Forecast {
         let Some(pool) = self.pool(node).filter(|pool| !pool.is_offline && pool.capacity_bytes > 0) else {
             return Forecast::default();
@@ -58,6 +82,8 @@ impl Facts {
         let purged = to_purge(deleted, bytes, needed_bytes);
         Forecast {
             lacking_bytes: promised_bytes.saturating_sub(pool.capacity_bytes),
+            used_bytes,
+            promised_bytes,
             purged: purged.iter().map(|record| record.id).collect(),
             shed: in_use.iter().filter(has_points).map(|record| record.id).collect(),
         }
@@ -65,7 +91,7 @@ impl Facts {
 
     /// Whether a volume's quota costs it recovery points, and whether it is used up with none to give way.
     pub(crate) fn at_quota(&self, record: &VolumeRecord) -> [bool; 2] {
-        let (pool, quota_bytes) = (self.pool(&record.primary), self.state.quota_in_effect(record));
+        let (pool, quota_bytes) = (self.pool(&record.primary), record.quota_in_effect());
         let counted = pool.and_then(|pool| pool.counted_bytes.get(&record.id));
         let data_bytes = pool.and_then(|pool| pool.data_bytes.get(&record.id)).copied().unwrap_or(0);
         let has_reached =
@@ -167,8 +193,8 @@ pub fn to_purge(
     for record in kept.iter().rev() {
         let own = *times
             .entry(record.id)
-            .and_modify(|time| *time = record.deleted_unix_ms.max(*time))
-            .or_insert(record.deleted_unix_ms);
+            .and_modify(|time| *time = record.deleted_unix_ms().max(*time))
+            .or_insert(record.deleted_unix_ms());
         if let Some(origin) = &record.origin {
             times.entry(origin.volume).and_modify(|time| *time = own.max(*time)).or_insert(own);
         }

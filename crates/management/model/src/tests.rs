@@ -689,3 +689,15 @@ fn a_volume_is_not_offline_if_the_other_node_serves_it_in_a_later_epoch() {
         assert_eq!(alerts(&view).iter().any(|alert| alert.kind == "not-served"), is_offline);
     }
 }
+
+#[test]
+fn a_resize_that_fails_is_an_alert() {
+    let report = EngineReport {
+        resize_failures: [(VolumeId(1), "no space".into())].into(),
+        ..EngineReport::default()
+    };
+    let view = seen(&pair().state, "a", Observations { report: report.into(), ..Observations::default() });
+    assert!(
+        alerts(&view).iter().any(|alert| alert.kind == "work-stalled" && alert.message.contains("no space"))
+    );
+}

@@ -146,7 +146,7 @@ impl Planner for messages::CompressPoolRequest {
     type Outcome = ChangedPool;
 
     fn plan(&self, plan: &mut Plan) -> Result<ChangedPool, Refusal> {
-        if !plan.state().compressed_volumes().values().any(|is_on| *is_on) {
+        if !plan.state().volumes().any(|record| record.is_compressed()) {
             return Err(Refusal::Impossible(message!("compression-not-chosen")));
         }
         plan.change_pool(PoolAction::Compress, None);
@@ -296,11 +296,10 @@ fn failing_beside<'a>(
 
 /// The most that migrations have yet to write to a node's pool.
 fn uncopied_bytes(state: &ControlState, node: &NodeName) -> u64 {
-    let copying = state.migrations().iter().filter(|(_, migration)| migration.phase == Phase::Copying);
-    let blocks = copying.filter_map(|(id, migration)| {
-        let record = state.volume_by_id(*id).filter(|record| record.in_sync.contains(node))?;
-        Some(migration.blocks().saturating_sub(migration.position(record, node).block))
-    });
+    let copying = state.migrations().filter(|(_, migration)| migration.phase == Phase::Copying);
+    let blocks = copying
+        .filter(|(record, _)| record.in_sync.contains(node))
+        .map(|(record, migration)| migration.blocks().saturating_sub(migration.position(record, node).block));
     blocks.sum::<u64>() * BLOCK_SIZE as u64
 }
 

@@ -17,6 +17,7 @@ use gemel_message::{Message, message};
 use gemel_model::conditions::members::is_in_service;
 use gemel_model::conditions::volumes::state_of;
 use gemel_model::facts::Facts;
+use gemel_model::impact::Shortage;
 use gemel_model::impact::{Change, Consequence, Purpose, Verdict};
 use gemel_node::engine::EngineReport;
 use gemel_peer::quorum::QuorumStatus;
@@ -196,6 +197,13 @@ impl Plan {
         let mut next = ControlState::clone(&self.state);
         apply(&mut next, command.clone())?;
         Ok(next)
+    }
+
+    /// The pool that the commands so far, and a further one, do not fit into.
+    pub(crate) fn shortage(&mut self, further: Option<Command>) -> Result<Option<Shortage>, Refusal> {
+        let mut facts = Facts::clone(&*self.reports()?);
+        facts.state = self.facts.state.clone();
+        Ok(facts.shortage(&Change::Commands(self.commands.iter().cloned().chain(further).collect()))?)
     }
 
     /// Says that the outcome is an action, which is carried out after the commit.

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::volumes::{check_not_replica, check_writable, purge};
+use crate::volumes::purge;
 use crate::{Plan, Planner, Refusal};
 use gemel_base::units::Version;
 use gemel_cluster::name::{NodeName, VolumeName};
+use gemel_cluster::state::Act;
 use gemel_cluster::state::import::ImportPhase;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
@@ -64,7 +65,7 @@ impl Planner for messages::CreateSnapshotRequest {
             )?;
             return Ok(NewSnapshot::Known(record.name.clone(), known.clone()));
         }
-        check_may_take(&plan.state(), &record)?;
+        plan.state().check_act(&record, Act::Capture)?;
         plan.act(None);
         Ok(NewSnapshot::Due(record, Self { name, ..self.clone() }))
     }
@@ -156,7 +157,7 @@ impl Planner for messages::RollBackSnapshotRequest {
     fn plan(&self, plan: &mut Plan) -> Result<Rollback, Refusal> {
         let record = plan.served_volume(&self.volume)?;
         let (id, volume) = (record.id, &record.name);
-        check_writable(&plan.state(), &record)?;
+        plan.state().check_act(&record, Act::RollBack)?;
         await_imports(plan, [&*record])?;
         let sessions = if self.force { None } else { plan.sessions([id].into())?.remove(&id) };
         let to = match self.at_ms {
@@ -167,8 +168,7 @@ impl Planner for messages::RollBackSnapshotRequest {
         if let Some(sessions) = sessions {
             return Err(Refusal::Impossible(message!("rollback-volume-has-sessions", volume, sessions)));
         }
-        importing::ending_by_rollback(&plan.state(), id, volume, &to.record.name)
-            .map_err(Refusal::Impossible)?;
+        importing::ending_by_rollback(&plan.state(), id, &to.record.name).map_err(Refusal::Impossible)?;
         rewrite(plan, &[(&record, to.version)], self.discard)?;
         Ok(Rollback { volume: volume.clone(), to, discards: self.discard })
     }
@@ -243,15 +243,9 @@ pub fn group<'a>(state: &'a ControlState, volumes: &[String]) -> Result<Vec<&'a 
     }
     let member = |volume: VolumeName| {
         let record = state.volume(&volume).ok_or(Rejection::NoSuchVolume(volume))?;
-        check_may_take(state, record).map(|()| record)
+        Ok(state.check_act(record, Act::Capture).map(|()| record)?)
     };
     volumes.into_iter().map(member).collect()
-}
-
-/// Refuses a snapshot of a replica, or of a volume that an import is changing.
-pub(crate) fn check_may_take(state: &ControlState, record: &VolumeRecord) -> Result<(), Refusal> {
-    check_not_replica(state, record)?;
-    importing::check_snapshot(state, record.id, "").map_err(Refusal::Impossible)
 }
 
 /// Refuses to drop a snapshot that a clone needs, or may come to need if `is_pending`.
@@ -321,7 +315,7 @@ pub fn checked(
     Ok((name, protected_until_ms))
 }
 
-fn await_imports<'a>(
+pub(crate) fn await_imports<'a>(
     plan: &mut Plan,
     records: impl IntoIterator<Item = &'a VolumeRecord>,
 ) -> Result<(), Refusal> {

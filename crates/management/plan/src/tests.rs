@@ -10,7 +10,7 @@ use crate::{Caller, LocalNode, Plan, Planner, Refusal};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
 use gemel_message::ToMessage;
-use gemel_model::facts::Facts;
+use gemel_model::facts::{Facts, PoolFacts};
 use gemel_model::impact::Change;
 use gemel_node::engine::{DiskChange, DiskReport, DiskState};
 use gemel_node::engine::{EngineReport, VolumeSnapshot};
@@ -31,6 +31,8 @@ struct Site {
     /// Of `db`.
     sessions: u64,
     other_pool: Option<gemel_rpc::management::Pool>,
+    /// What both nodes report.
+    pool: Option<PoolFacts>,
 }
 
 impl Site {
@@ -42,6 +44,7 @@ impl Site {
             snapshots: Vec::new(),
             sessions: 0,
             other_pool: None,
+            pool: None,
         };
         let cluster = Command::CreateCluster {
             name: "demo".parse().unwrap(),
@@ -68,6 +71,7 @@ impl Site {
     fn empty_plan(&self) -> Plan {
         let mut facts = Facts::new(Arc::new(self.state.clone()), "a".parse().unwrap(), 1000);
         facts.is_linked = true;
+        facts.nodes.values_mut().for_each(|node| node.pool.clone_from(&self.pool));
         let node = LocalNode { name: "a".parse().unwrap(), is_in_pair: true, has_floating_addresses: false };
         Plan::new(facts, node, Caller { accepts_loss: self.accepts_loss, ..Caller::NODE })
     }
@@ -133,7 +137,9 @@ impl Site {
             }
             Question::Site(Site::reports()) => Arc::new(Arc::new(self.empty_plan().facts)),
             Question::Site(Site::time_zone()) => Arc::new(None::<String>),
-            Question::Site(Site::reclaim_space() | Site::drop_unused_snapshots(_)) => Arc::new(()),
+            Question::Site(
+                Site::reclaim_space() | Site::await_imports(_) | Site::drop_unused_snapshots(_),
+            ) => Arc::new(()),
             Question::Site(Site::sessions(volumes)) => {
                 let used = volumes.into_iter().filter(|id| id.0 == 1 && self.sessions > 0);
                 Arc::new(BTreeMap::from_iter(used.map(|id| (id, self.sessions))))
@@ -379,7 +385,10 @@ fn deleting() {
     let mut held = Site::new().with_snapshot("audit", Some(5000));
     held.check([(delete("db"), "snapshot-still-protected")]);
     assert_eq!(held.call(&DeleteVolumeRequest { deferred: true, purge: true, ..delete("db") }), "changed");
-    assert_eq!(held.state.retained(VolumeId(1)).unwrap().protected_until_ms, Some(5000));
+    assert_eq!(
+        held.state.volume_by_id(VolumeId(1)).unwrap().retained().unwrap().protected_until_ms,
+        Some(5000)
+    );
 }
 
 #[test]
@@ -453,6 +462,51 @@ fn snapshots() {
     let roll_back =
         RollBackSnapshotRequest { volume: "db".to_owned(), name: "daily".to_owned(), ..Default::default() };
     Site { sessions: 2, ..site }.check([(roll_back, "rollback-volume-has-sessions")]);
+}
+
+#[test]
+fn one_rule_admits_the_space_of_reservations_and_of_undoing_an_import() {
+    let used = BTreeMap::from([(VolumeId(1), 600 << 20)]);
+    let pool = PoolFacts {
+        capacity_bytes: GIB,
+        stored_bytes: used.clone(),
+        current_bytes: used,
+        ..Default::default()
+    };
+    let site = Site { pool: Some(pool), accepts_loss: true, ..Site::new() };
+    let reserve =
+        |bytes| SetVolumeRequest { name: "db".to_owned(), reserved_bytes: Some(bytes), ..Default::default() };
+    site.check([(reserve(GIB), "changed"), (reserve(GIB + (1 << 20)), "space-reservation-too-large")]);
+    Site::new().check([(reserve(GIB), "space-reservation-needs-peer")]);
+    let import =
+        |atomic| WriteVolumeRequest { volume: "db".to_owned(), atomic, clear: true, ..Default::default() };
+    site.check([(import(true), "import-undo-needs-space"), (import(false), "unchanged")]);
+    Site { sessions: 1, ..site }.check([(import(false), "volume-has-sessions")]);
+}
+
+#[test]
+fn an_import_keeps_out_what_would_see_or_cut_off_its_data() {
+    use gemel_cluster::state::import::{Import, ImportPhase};
+    let mut site = Site::new().with_snapshot("daily", None);
+    let import = Some(Import { id: 0, is_new_volume: false, phase: ImportPhase::Writing });
+    site.apply(Command::SetImport { volume: VolumeId(1), expected: None, import }).unwrap();
+    let db = || "db".to_owned();
+    let resize = |size_bytes| ResizeVolumeRequest { name: db(), size_bytes, shrink: true, add_bytes: 0 };
+    site.check([(resize(GIB / 2), "volume-import-in-progress"), (resize(2 * GIB), "changed")]);
+    site.check([(
+        RenameVolumeRequest { name: db(), new_name: "new".to_owned() },
+        "volume-import-in-progress",
+    )]);
+    site.check([(CreateSnapshotRequest { volume: db(), ..Default::default() }, "import-unfinished")]);
+    site.check([(
+        CloneVolumeRequest { volume: db(), name: "copy".to_owned(), ..Default::default() },
+        "import-unfinished",
+    )]);
+    site.check([(
+        RollBackSnapshotRequest { volume: db(), name: "daily".to_owned(), ..Default::default() },
+        "import-unfinished",
+    )]);
+    site.check([(WriteVolumeRequest { volume: db(), ..Default::default() }, "import-unfinished")]);
 }
 
 #[test]

@@ -345,6 +345,8 @@ pub struct EngineReport {
     /// Not in the report of one volume.
     pub outlook: Arc<PoolOutlook>,
     pub failures: VolumeFailures,
+    /// Why served volumes have not got the sizes in their records.
+    pub resize_failures: VolumeFailures,
     /// In the report of one volume, served or not: the records of its snapshots in this pool, without recovery points.
     pub snapshot_records: Vec<Bytes>,
     /// In the same: the protected snapshots that a forced promotion has discarded, and that exist only on this node.

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use gemel_base::units::VolumeId;
-use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::import::{Import, ImportPhase};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
-use gemel_message::{Message, message};
+use gemel_message::Message;
 use gemel_rpc::images::{FAILOVER_WAIT, OUTLASTS_CLIENT, OUTLASTS_NODE, PREVIOUS_PREFIX};
 use gemel_rpc::management::WriteVolumeRequest;
 
@@ -34,17 +34,19 @@ pub fn resumable(state: &ControlState, volume: VolumeId) -> Option<(Import, Dura
     (import.phase == ImportPhase::Writing).then_some((import, wait))
 }
 
-/// Refuses a snapshot, and thus an export or a clone, of a volume that is half imported. The import's own snapshot is allowed.
+/// Whether the stream that begins with `first` may take over an interrupted import. It has to replace all contents.
+pub fn may_resume(import: Import, first: &WriteVolumeRequest) -> bool {
+    first.atomic && first.clear && (import.is_new_volume || !first.is_new_volume)
+}
+
+/// Refuses a snapshot of a volume that is not whole and current, except for the one that its import takes first.
 ///
 /// # Errors
 /// The reason for the refusal.
 pub fn check_snapshot(state: &ControlState, id: VolumeId, name: &str) -> Result<(), Message> {
-    match state.volume_by_id(id).filter(|record| record.is_being_imported()) {
-        Some(record) if record.import.is_some_and(|import| saved_name(import) != name) => {
-            Err(unfinished(&record.name))
-        }
-        _ => Ok(()),
-    }
+    let record =
+        state.volume_by_id(id).filter(|record| record.import.is_none_or(|import| saved_name(import) != name));
+    record.and_then(|record| state.obstacle(record, Act::Capture)).map_or(Ok(()), Err)
 }
 
 /// Whether a volume's import will be completed or undone without an administrator.
@@ -60,22 +62,14 @@ pub fn ends_by_itself(state: &ControlState, record: &VolumeRecord) -> bool {
 pub fn ending_by_rollback(
     state: &ControlState,
     id: VolumeId,
-    volume: &VolumeName,
     target: &str,
 ) -> Result<Option<Command>, Message> {
     let record = state.volume_by_id(id).filter(|record| record.is_being_imported());
     let Some(import) = record.and_then(|record| record.import) else { return Ok(None) };
-    if saved_name(import) != target {
-        return Err(unfinished(volume));
-    }
+    check_snapshot(state, id, target)?;
     let aborted = Import { phase: ImportPhase::Aborted, ..import };
     let command = Command::SetImport { volume: id, expected: Some(import), import: Some(aborted) };
     Ok((import.phase == ImportPhase::Writing).then_some(command))
-}
-
-/// Says that a volume is half imported.
-pub fn unfinished(volume: &VolumeName) -> Message {
-    message!("import-unfinished", volume)
 }
 
 const WAIT_BITS: u32 = 3;

@@ -27,7 +27,7 @@ pub fn volume_access(state: &ControlState, record: &VolumeRecord) -> VolumeAcces
         allowed: state
             .let_in(record)
             .into_iter()
-            .filter(|name| !is_closed && is_nqn(name) == state.is_nvme(record.id))
+            .filter(|name| !is_closed && is_nqn(name) == record.is_nvme)
             .collect(),
         write_access,
         pinned,
@@ -61,7 +61,7 @@ impl Restrictions {
         let is_closed = record.is_being_imported() || record.is_deleted() || has_no_point || is_leaving;
         Self {
             is_closed,
-            is_read_only: state.is_replica(record.id) || is_leaving || state.is_outdated(record.id),
+            is_read_only: record.is_replica() || is_leaving || state.is_outdated(record.id),
             pinned,
         }
     }

@@ -33,8 +33,7 @@ pub fn only_on(state: &ControlState, node: &NodeName) -> Option<Message> {
 /// The node that has copied more of the source of a volume's migration than the other. Both count as in sync meanwhile, but the
 /// source may fail.
 pub fn furthest_copy<'s>(state: &'s ControlState, record: &VolumeRecord) -> Option<&'s NodeName> {
-    let migration =
-        state.migrations().get(&record.id).filter(|migration| migration.phase == Phase::Copying)?;
+    let migration = state.migration(record.id).filter(|migration| migration.phase == Phase::Copying)?;
     let (nodes, copied) =
         (|| state.nodes().map(|(node, _)| node), |node: &NodeName| migration.position(record, node).block);
     nodes().find(|node| nodes().any(|other| copied(other) < copied(node)))

@@ -22,10 +22,7 @@ pub fn volume_spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
         physical_sector_bytes: record.sector.physical_bytes(),
         is_new: record.epoch == 0,
         limits: RateLimits { operations_per_second: limits.iops, bytes_per_second: limits.bytes_per_second },
-        space: SpaceRule {
-            quota_bytes: state.quota_in_effect(record),
-            reserved_bytes: limits.reserved_bytes,
-        },
+        space: SpaceRule { quota_bytes: record.quota_in_effect(), reserved_bytes: limits.reserved_bytes },
         tier: record.tier,
         origin: record
             .inherited_origin()

@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
+use tokio::task::futures::TaskLocalFuture;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
@@ -19,6 +20,8 @@ use crate::management::{self as messages, Impact};
 pub struct Intent {
     /// Whether a call goes ahead although it loses more than it was asked to.
     pub accepts_loss: bool,
+    /// The revision of the configuration on which a condition of the caller was checked. The call is refused on any other.
+    pub revision: Option<u64>,
     /// Shows the warnings of the calls. Only a client has one: a node passes them on.
     pub warn: Option<fn(&str)>,
 }
@@ -38,8 +41,10 @@ struct Stop {
     reached: Notify,
 }
 
+type Current = Option<(Intent, Option<Arc<Stop>>)>;
+
 tokio::task_local! {
-    static CURRENT: Option<(Intent, Option<Arc<Stop>>)>;
+    static CURRENT: Current;
     static SCOPE: String;
     static CLAIMS: RefCell<Vec<u8>>;
 }
@@ -47,10 +52,13 @@ tokio::task_local! {
 impl Intent {
     /// The intent that came with a request, if any.
     pub fn of<T>(request: &Request<T>) -> Option<Self> {
-        request
-            .metadata()
-            .get(ACCEPT_LOSS_KEY)
-            .map(|value| Self { accepts_loss: value == "true", warn: None })
+        let revision =
+            request.metadata().get(REVISION_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
+        request.metadata().get(ACCEPT_LOSS_KEY).map(|value| Self {
+            accepts_loss: value == "true",
+            revision,
+            warn: None,
+        })
     }
 
     /// Runs `work` for real.
@@ -80,6 +88,9 @@ impl Intent {
         }
         let value = MetadataValue::from_static(if self.accepts_loss { "true" } else { "false" });
         request.metadata_mut().insert(ACCEPT_LOSS_KEY, value);
+        if let Some(revision) = self.revision {
+            request.metadata_mut().insert(REVISION_KEY, revision.into());
+        }
         if let Ok(label) = SCOPE.try_with(|label| MetadataValue::from_bytes(label.as_bytes())) {
             request.metadata_mut().insert_bin(SCOPE_KEY, label);
         }
@@ -105,10 +116,20 @@ pub fn current() -> Option<Intent> {
 
 /// Runs `work` as with `--accept-loss`, if the user has confirmed its losses in another way.
 pub fn accepting_loss_if<F: Future>(is_confirmed: bool, work: F) -> impl Future<Output = F::Output> {
-    let accepting = |(intent, stop): (Intent, _)| {
-        (Intent { accepts_loss: intent.accepts_loss || is_confirmed, ..intent }, stop)
-    };
-    CURRENT.scope(CURRENT.try_with(Clone::clone).ok().flatten().map(accepting), work)
+    changed(|intent| intent.accepts_loss |= is_confirmed, work)
+}
+
+/// Runs what follows the commit of a conditional call, which has changed the revision.
+pub fn unconditionally<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    changed(|intent| intent.revision = None, work)
+}
+
+fn changed<F: Future>(change: impl FnOnce(&mut Intent), work: F) -> TaskLocalFuture<Current, F> {
+    let mut current = CURRENT.try_with(Clone::clone).ok().flatten();
+    if let Some((intent, _)) = &mut current {
+        change(intent);
+    }
+    CURRENT.scope(current, work)
 }
 
 /// Runs `work` for a caller who may know only of the volumes with this label. The other node is told so.
@@ -185,6 +206,14 @@ pub fn changes(call: &str) -> bool {
     !(is_query || call.starts_with("get_") || call.starts_with("list_"))
 }
 
+/// Asks for the plan of a stream that begins with this message.
+pub fn plan_call(call: &str, first: &impl prost::Message) -> Request<messages::PlanCallRequest> {
+    let mut request =
+        Request::new(messages::PlanCallRequest { call: call.to_owned(), request: first.encode_to_vec() });
+    current().unwrap_or_default().attach(&mut request);
+    request
+}
+
 /// The request within a [`messages::PlanCallRequest`].
 ///
 /// # Errors
@@ -212,6 +241,7 @@ fn stop() -> Option<Arc<Stop>> {
 }
 
 const ACCEPT_LOSS_KEY: &str = "gemel-accept-loss";
+const REVISION_KEY: &str = "gemel-revision";
 const CLAIMS_KEY: &str = "gemel-claims-bin";
 const MAX_CLAIMS_BYTES: usize = 10 << 10;
 const SCOPE_KEY: &str = "gemel-scope-bin";

@@ -161,9 +161,9 @@ impl SourceFile {
 
 /// Refuses to give a pool any of `paths` that is, or overlaps, the source of a migration in progress. This may block.
 pub fn check_unused(state: &ControlState, paths: &[PathBuf]) -> Result<(), Message> {
-    for (id, migration) in state.migrations().iter().filter(|(_, migration)| migration.is_active()) {
+    for (record, migration) in state.active_migrations() {
         let taken = paths.iter().find(|path| is_source(path, &migration.settings));
-        if let Some((path, record)) = taken.zip(state.volume_by_id(*id)) {
+        if let Some(path) = taken {
             return Err(message!("disk-is-migration-source", path = path.display(), volume = record.name));
         }
     }

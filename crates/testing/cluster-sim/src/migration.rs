@@ -88,7 +88,7 @@ pub(super) async fn finish(cluster: &Rc<Cluster>) -> Result<(), String> {
     }
     let volume = source.volume.get().expect("it has begun");
     source.pause_us.set(100);
-    let migration = || cluster.newest_state.borrow().migrations().get(&volume).cloned();
+    let migration = || cluster.newest_state.borrow().migration(volume).cloned();
     let has_ended =
         || migration().is_none_or(|migration| !migration.is_active()) && cluster.in_sync(volume) == 2;
     cluster
@@ -195,7 +195,7 @@ impl ForeignDisk for Source {
 
 impl DataPlane {
     pub(super) fn attach_source(&self, state: &ControlState, id: VolumeId) {
-        if let Some(own) = state.migrations().get(&id) {
+        if let Some(own) = state.migration(id) {
             self.store.attach_source(id, own.is_active().then(|| Rc::new(self.disk(true)) as _));
         }
     }
@@ -219,7 +219,7 @@ impl DataPlane {
             let version = Version { sequence: saved.sequence + 1, ..saved };
             self.store.put_volume(id, version, &Coverage::through(Version::default()).encode()).await?;
         }
-        if links.borrow().must_unlink(state, record, &node) {
+        if links.borrow().must_unlink(record, &node) {
             self.store.unlink_source(id).await?;
         }
         Ok(())
@@ -238,8 +238,7 @@ impl DataPlane {
             .await;
         let is_held = self
             .state()
-            .migrations()
-            .get(&volume)
+            .migration(volume)
             .is_none_or(|migration| source.held_from.get().is_some_and(|held| migration.phase >= held));
         let Some(unit) = self.unit(volume).filter(|_| !is_held && self.is_whole(volume)) else {
             return false;

@@ -148,8 +148,8 @@ impl ControlState {
             true => record.read_only.insert(initiator.clone()),
             false => record.read_only.remove(&initiator),
         };
-        let (id, is_new) = (record.id, record.access.insert(initiator) | is_mode_new);
-        let is_new = is_new | (!is_read_only && self.formatting.remove(&id));
+        let ends_formatting = !is_read_only && std::mem::take(&mut record.is_formatting);
+        let is_new = record.access.insert(initiator) | is_mode_new | ends_formatting;
         Ok(match (is_everyone, is_new) {
             (true, is_new) => Outcome::OpenToEveryone { is_new },
             (false, true) => Outcome::Changed,
@@ -174,7 +174,7 @@ impl ControlState {
 
     /// Whether the volume holds nothing but what an unfinished formatting has written.
     pub fn is_formatting(&self, volume: &VolumeName) -> bool {
-        self.volume(volume).is_some_and(|record| self.formatting.contains(&record.id))
+        self.volume(volume).is_some_and(|record| record.is_formatting)
     }
 
     pub(super) fn set_formatting(
@@ -182,14 +182,8 @@ impl ControlState {
         volume: &VolumeName,
         owner: Option<&AllowedInitiator>,
     ) -> Result<(), Rejection> {
-        let id = self.volume(volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?.id;
-        let mut formatting = self.formatting.clone();
-        formatting.retain(|other| *other != id && self.volume_by_id(*other).is_some());
-        if let Some(owner) = owner {
-            self.check_exclusive(volume, owner)?;
-            formatting.insert(id);
-        }
-        self.formatting = formatting;
+        owner.map_or(Ok(()), |owner| self.check_exclusive(volume, owner))?;
+        self.volume_mut(volume)?.is_formatting = owner.is_some();
         Ok(())
     }
 

@@ -124,9 +124,7 @@ impl ControlState {
                 self.change_checked(|next| next.change_initiators_of_group(name, added, &removed))
             }
             Command::RevokeAdministrator { name } => self.revoke_administrator(name),
-            Command::RemoveHostGroup { name } => {
-                self.remove_host_group(&name).inspect(|_| self.prune_scopes())
-            }
+            Command::RemoveHostGroup { name } => self.remove_host_group(&name),
             Command::SetChap { initiator, incoming, mutual } => self.set_chap(initiator, incoming, mutual),
             Command::SealSecrets { expected_revision, chap, alerts } => {
                 self.replace_by_sealed(expected_revision, chap, alerts)
@@ -154,9 +152,6 @@ impl ControlState {
             Command::AddToken { user, name, token } => self.add_token(&user, name, token),
             Command::RemoveToken { user, name } => Ok(self.remove_token(&user, &name)),
             Command::Replicate(command) => self.replicate(command),
-            Command::Hosts(command @ host::HostCommand::Remove { .. }) => {
-                self.change_hosts(command).inspect(|_| self.prune_scopes())
-            }
             Command::Hosts(command) => self.change_hosts(command),
             Command::Group(command) => self.change_groups(command).map(Outcome::of),
             Command::Catalog(command) => self.change_catalog(command),

@@ -87,22 +87,21 @@ pub struct DiskSettings {
 
 impl DiskSettings {
     /// Those of a volume.
-    pub fn of(state: &ControlState, record: &VolumeRecord) -> Self {
+    pub fn of(record: &VolumeRecord) -> Self {
         let VolumeLimits { iops, bytes_per_second, quota_bytes, .. } = record.limits;
-        let compress = state.compressed_volumes().get(&record.id).copied();
         Self {
             iops,
             bytes_per_second,
             quota_bytes,
             schedules: record.snapshot_schedules.iter().collect(),
-            compress,
+            compress: record.compress,
         }
     }
 
     /// The commands that give them to a volume that is called `name` by then. A remote has chosen the values, so those that this
     /// cluster would reject are left out.
-    pub fn commands(&self, state: &ControlState, record: &VolumeRecord, name: &VolumeName) -> Vec<Command> {
-        let (&Self { iops, bytes_per_second, quota_bytes, .. }, own) = (self, Self::of(state, record));
+    pub fn commands(&self, record: &VolumeRecord, name: &VolumeName) -> Vec<Command> {
+        let (&Self { iops, bytes_per_second, quota_bytes, .. }, own) = (self, Self::of(record));
         let (limits, mut commands) =
             (VolumeLimits { iops, bytes_per_second, quota_bytes, ..record.limits }, Vec::new());
         if limits != record.limits && limits.check().is_ok() {
@@ -215,10 +214,10 @@ impl Entry {
 
     /// Only the labels and the description that a volume lacks, and has room for. A mark that ends its protection stays if both have it.
     pub fn additions_to(&self, record: &VolumeRecord) -> Self {
-        let new = self.labels.clone().into_iter().filter(|(key, _)| !record.labels.contains_key(key));
-        let marks = marks(record).filter(|(key, value)| self.labels.get(*key) == Some(*value));
-        let marks = marks.map(|(key, value)| (key.clone(), value.clone()));
-        let labels = new.take(MAX_LABELS.saturating_sub(record.labels.len())).chain(marks).collect();
+        let own = record.shown_labels();
+        let new = self.labels.clone().into_iter().filter(|(key, _)| !own.contains_key(key));
+        let marks = marks(record).filter(|(key, value)| self.labels.get(key) == Some(value));
+        let labels = new.take(MAX_LABELS.saturating_sub(own.len())).chain(marks).collect();
         let description =
             if record.description.is_empty() { self.description.clone() } else { String::new() };
         Self { labels, description, ..self.clone() }
@@ -233,7 +232,7 @@ impl Entry {
         let own = record.labels.keys().filter(|key| !self.labels.contains_key(*key));
         let surplus =
             own.skip(MAX_LABELS.saturating_sub(self.labels.len())).map(|key| (key.clone(), String::new()));
-        let revived = marks(record).map(|(key, _)| (key.clone(), String::new()));
+        let revived = marks(record).map(|(key, _)| (key, String::new()));
         let labels = revived.chain(self.labels.clone()).chain(surplus).collect();
         let description = Some(self.description.clone()).filter(|text| !text.is_empty());
         let described = [
@@ -253,7 +252,7 @@ impl Entry {
         described
             .into_iter()
             .chain(record.access.iter().filter(is_platforms).map(deny))
-            .chain(self.settings.iter().flat_map(|settings| settings.commands(state, record, name)))
+            .chain(self.settings.iter().flat_map(|settings| settings.commands(record, name)))
             .collect()
     }
 }
@@ -269,13 +268,6 @@ impl ControlState {
     /// What the remote has said about the other end of a replication.
     pub fn catalog_entry(&self, own: &Replication) -> Option<&Entry> {
         self.catalog(&own.remote).entries.get(&own.id?)
-    }
-
-    /// The commands that restore the catalogues.
-    pub fn catalog_commands(&self) -> impl Iterator<Item = Command> {
-        self.catalogs
-            .iter()
-            .map(|(remote, catalog)| CatalogCommand::Restore(remote.clone(), Catalog::clone(catalog)).into())
     }
 
     pub(super) fn change_catalog(&mut self, command: CatalogCommand) -> Result<Outcome, Rejection> {
@@ -296,10 +288,8 @@ impl ControlState {
                 if std::mem::replace(&mut catalog.digest, digest) != expected {
                     return Ok(Outcome::Unchanged);
                 }
-                let replicas = self
-                    .replications
-                    .values()
-                    .filter(|replication| replication.remote == remote && replication.is_read_only());
+                let replicas =
+                    self.replications_with(&remote).filter(|replication| replication.is_read_only());
                 let replicas = BTreeSet::from_iter(replicas.filter_map(|replication| replication.id));
                 for (id, entry) in changes {
                     let Some(entry) = entry else {
@@ -353,11 +343,9 @@ impl ControlState {
 }
 
 /// The labels that take a volume out of its policies.
-fn marks(record: &VolumeRecord) -> impl Iterator<Item = (&String, &String)> {
-    record
-        .labels
-        .iter()
-        .filter(move |(key, _)| *key == RETIRED_LABEL || *key == SCRATCH_KEY && record.is_scratch())
+fn marks(record: &VolumeRecord) -> impl Iterator<Item = (String, String)> {
+    let labels = record.shown_labels().into_iter();
+    labels.filter(|(key, _)| key == RETIRED_LABEL || key == SCRATCH_KEY && record.is_scratch())
 }
 
 /// A label, and the name of a volume.

@@ -83,7 +83,7 @@ impl ControlState {
         created_unix_ms: u64,
     ) -> Result<Outcome, Rejection> {
         let of = self.volume_by_id(origin.volume).ok_or(Rejection::NoSuchVolumeId(origin.volume))?.clone();
-        if of.is_deleted() && self.retained(of.id).is_none() {
+        if of.is_deleted() && of.retained().is_none() {
             return Err(Rejection::NoSuchVolume(of.name));
         }
         of.check_epoch(expected_epoch)?;
@@ -104,10 +104,9 @@ impl ControlState {
         if let Outcome::VolumeCreated { id } = outcome
             && let Ok(record) = self.volume_by_id_mut(id)
         {
+            record.compress = record.compress.or(of.compress.filter(|is_on| *is_on));
             record.in_sync = of.in_sync;
             record.origin = Some(origin);
-            let is_inherited = self.is_compressed(of.id);
-            self.compression.volumes.extend(is_inherited.then_some((id, true)));
             self.list_clones_of_compressed();
         }
         Ok(outcome)

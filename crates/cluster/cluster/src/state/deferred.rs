@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::legacy::Rule;
 use super::volume::VolumeRecord;
-use super::{Command, ControlState, Outcome, Rejection, VolumeKind};
+use super::{ControlState, Outcome, Rejection, VolumeKind};
 use crate::name::VolumeName;
 use gemel_base::units::VolumeId;
 use gemel_store_api::MAX_SNAPSHOTS;
@@ -28,27 +28,12 @@ pub struct Retained {
 impl ControlState {
     /// The IDs of a volume's snapshots that are deleted but not dropped yet.
     pub fn deleted_snapshots(&self, volume: VolumeId) -> BTreeSet<u64> {
-        self.work.snapshots.get(&volume).cloned().unwrap_or_default()
-    }
-
-    /// Whether a deleted volume is to be purged as soon as no clone needs it.
-    pub fn is_purge_deferred(&self, volume: VolumeId) -> bool {
-        self.work.purged.contains(&volume)
-    }
-
-    /// How long a deleted volume stays for its snapshots, if it does.
-    pub fn retained(&self, volume: VolumeId) -> Option<Retained> {
-        self.work.retained.get(&volume).copied()
-    }
-
-    /// Whether a deleted volume is held for protected snapshots.
-    pub fn is_held(&self, volume: VolumeId) -> bool {
-        self.retained(volume).is_some_and(|retained| retained.protected_until_ms.is_some())
+        self.volume_by_id(volume).map(|record| record.deleted_snapshots.clone()).unwrap_or_default()
     }
 
     /// The deleted volumes that stay for their snapshots, by number.
     pub fn retained_volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
-        self.work.retained.keys().filter_map(|id| self.volume_by_id(*id))
+        self.deleted_volumes().filter(|record| record.retained().is_some())
     }
 
     /// The volume with this name, if its snapshots can be listed and cloned: it is not deleted, or is retained.
@@ -60,7 +45,7 @@ impl ControlState {
     pub fn needed_volumes(&self) -> BTreeMap<VolumeId, &VolumeRecord> {
         let mut needed = self.ancestors_in_use();
         needed.retain(|id, _| self.volume_by_id(*id).is_some_and(VolumeRecord::is_deleted));
-        for record in self.retained_volumes().filter(|record| self.is_held(record.id)) {
+        for record in self.retained_volumes().filter(|record| record.is_held()) {
             needed.entry(record.id).or_insert(record);
         }
         needed
@@ -80,18 +65,6 @@ impl ControlState {
             .filter(move |record| !needed.contains_key(&record.id) && unknown <= Some(record.id))
     }
 
-    /// The commands that restore the deferred deletions of snapshots, and how long deleted volumes stay.
-    pub fn deferral_commands(&self) -> impl Iterator<Item = Command> {
-        let deleted =
-            self.work.snapshots.iter().flat_map(|(volume, all)| all.iter().map(move |id| (*volume, *id)));
-        let retained = self.work.retained.iter().filter_map(|(&volume, &retained)| {
-            let deleted_unix_ms = self.volume_by_id(volume)?.deleted_unix_ms?;
-            Some(Command::RetainVolume { volume, deleted_unix_ms, retained })
-        });
-        let deleted = deleted.map(|(volume, snapshot)| Command::DeleteSnapshot { volume, snapshot });
-        deleted.chain(retained)
-    }
-
     /// A volume that descends from this one, and is held or not deleted.
     pub fn descendant_in_use(&self, volume: VolumeId) -> Option<&VolumeRecord> {
         self.ancestors_in_use().remove(&volume)
@@ -103,7 +76,9 @@ impl ControlState {
         if self.predates(Rule::DeferredDeletion) {
             return false;
         }
-        self.is_held(id) || self.last_in_recovery() > Some(id) || self.ancestors_in_use().contains_key(&id)
+        self.volume_by_id(id).is_some_and(VolumeRecord::is_held)
+            || self.last_in_recovery() > Some(id)
+            || self.ancestors_in_use().contains_key(&id)
     }
 
     /// Every ancestor of a volume that is held or not deleted, with one such descendant.
@@ -111,7 +86,7 @@ impl ControlState {
         let mut needed: BTreeMap<VolumeId, &VolumeRecord> = BTreeMap::new();
         // A clone has a higher number than its origin.
         for record in self.volumes_of(VolumeKind::Clone).rev() {
-            let is_unused = record.is_deleted() && !self.is_held(record.id);
+            let is_unused = record.is_deleted() && !record.is_held();
             let user = if is_unused { needed.get(&record.id).copied() } else { Some(record) };
             if let (Some(user), Some(origin)) = (user, &record.origin) {
                 needed.insert(origin.volume, user);
@@ -133,12 +108,11 @@ impl ControlState {
     ) -> Result<Outcome, Rejection> {
         let id = self.check_unreserved(name, force)?;
         self.retire_target(id);
-        let record = self.mark_deleted(id, deleted_unix_ms)?;
+        let record = self.mark_deleted(id, deleted_unix_ms, purge)?;
         if purge {
             record.access.clear();
             record.read_only.clear();
             self.retire_luns(id, None);
-            self.work.purged.insert(id);
         }
         Ok(Outcome::Changed)
     }
@@ -149,22 +123,22 @@ impl ControlState {
         deleted_unix_ms: u64,
         retained: Retained,
     ) -> Outcome {
-        let is_meant =
-            self.volume_by_id(volume).is_some_and(|record| record.deleted_unix_ms == Some(deleted_unix_ms));
-        Outcome::of(is_meant && self.work.retained.insert(volume, retained) != Some(retained))
+        let deletion = self.volume_by_id_mut(volume).ok().and_then(|record| record.deletion.as_mut());
+        let meant = deletion.filter(|deletion| deletion.unix_ms == deleted_unix_ms);
+        Outcome::of(meant.is_some_and(|deletion| deletion.retained.replace(retained) != Some(retained)))
     }
 
     pub(super) fn delete_snapshot(&mut self, volume: VolumeId, snapshot: u64) -> Result<Outcome, Rejection> {
-        self.volume_by_id(volume).ok_or(Rejection::NoSuchVolumeId(volume))?;
-        if self.work.snapshots.get(&volume).is_some_and(|deleted| deleted.len() > MAX_SNAPSHOTS) {
+        let deleted = &mut self.volume_by_id_mut(volume)?.deleted_snapshots;
+        if deleted.len() > MAX_SNAPSHOTS {
             return Err(Rejection::LimitReached { what: "deleted-snapshots", limit: MAX_SNAPSHOTS });
         }
-        Ok(Outcome::of(self.work.snapshots.entry(volume).or_default().insert(snapshot)))
+        Ok(Outcome::of(deleted.insert(snapshot)))
     }
 
     pub(super) fn snapshot_dropped(&mut self, volume: VolumeId, snapshot: u64) -> Outcome {
-        let was_known = self.work.snapshots.get_mut(&volume).is_some_and(|deleted| deleted.remove(&snapshot));
-        self.work.snapshots.retain(|_, deleted| !deleted.is_empty());
-        Outcome::of(was_known)
+        Outcome::of(
+            self.change_volume(volume, |record| record.deleted_snapshots.remove(&snapshot)) == Some(true),
+        )
     }
 }

@@ -2,15 +2,16 @@
 //! purged volume leaves only a [`Tombstone`], until every node has freed its space.
 //! A deleted volume stays while its clones need it ([`super::deferred`]).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::clone::Origin;
+use super::deferred::Retained;
 use super::legacy::Rule;
 use super::naming::numbered_names;
 use super::volume::VolumeRecord;
-use super::{Category, ControlState, Outcome, Rejection};
+use super::{Category, ControlState, Outcome, Rejection, is_zero};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::units::VolumeId;
 use gemel_message::message;
@@ -20,6 +21,18 @@ pub const KEEP_DELETED_MS: u64 = 24 * 3600 * 1000;
 
 /// The label with which the Kubernetes driver marks the volume of a deleted claim.
 pub const RETIRED_LABEL: &str = "csi.gemel.io/deleted";
+
+/// The deletion of a volume that is still kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deletion {
+    pub unix_ms: u64,
+    /// Whether it is purged as soon as no clone needs it, and not after a day.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub is_purge: bool,
+    /// Set if its snapshots can still be listed and cloned.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub retained: Option<Retained>,
+}
 
 /// A purged volume whose space some node has not freed yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,12 +51,37 @@ pub struct Tombstone {
 impl VolumeRecord {
     /// Whether its claim is deleted and no host has access, so that it exists only for its snapshots.
     pub fn is_retired(&self) -> bool {
-        self.access.is_empty() && self.labels.contains_key(RETIRED_LABEL)
+        self.access.is_empty() && self.retirement.is_some()
+    }
+
+    /// Its labels as the API and remotes know them.
+    pub fn shown_labels(&self) -> BTreeMap<String, String> {
+        let retired = self.retirement.clone().map(|value| (RETIRED_LABEL.to_owned(), value));
+        self.labels.clone().into_iter().chain(retired).collect()
     }
 
     /// Whether the volume is deleted and only kept for a while.
     pub fn is_deleted(&self) -> bool {
-        self.deleted_unix_ms.is_some()
+        self.deletion.is_some()
+    }
+
+    pub fn deleted_unix_ms(&self) -> Option<u64> {
+        self.deletion.map(|deletion| deletion.unix_ms)
+    }
+
+    /// Whether it is deleted, and is to be purged as soon as no clone needs it.
+    pub fn is_purge_deferred(&self) -> bool {
+        self.deletion.is_some_and(|deletion| deletion.is_purge)
+    }
+
+    /// How long it stays for its snapshots, if it is deleted and does.
+    pub fn retained(&self) -> Option<Retained> {
+        self.deletion?.retained
+    }
+
+    /// Whether it is deleted, and held for protected snapshots.
+    pub fn is_held(&self) -> bool {
+        self.retained().is_some_and(|retained| retained.protected_until_ms.is_some())
     }
 }
 
@@ -65,7 +103,7 @@ impl ControlState {
 
     /// The volume that was deleted first.
     pub(crate) fn oldest_deleted_volume(&self) -> Option<&VolumeRecord> {
-        self.deleted_volumes().min_by_key(|record| record.deleted_unix_ms)
+        self.deleted_volumes().min_by_key(|record| record.deleted_unix_ms())
     }
 
     /// Purged volumes whose space some node has not freed yet.
@@ -93,17 +131,18 @@ impl ControlState {
     ) -> Result<Outcome, Rejection> {
         let id = self.check_deletable(name, force)?;
         self.retire_target(id);
-        self.mark_deleted(id, deleted_unix_ms)?;
+        self.mark_deleted(id, deleted_unix_ms, false)?;
         Ok(Outcome::Changed)
     }
 
     pub(super) fn mark_deleted(
         &mut self,
         id: VolumeId,
-        deleted_unix_ms: u64,
+        unix_ms: u64,
+        is_purge: bool,
     ) -> Result<&mut VolumeRecord, Rejection> {
         let record = self.volume_by_id_mut(id)?;
-        record.deleted_unix_ms = Some(deleted_unix_ms);
+        record.deletion = Some(Deletion { unix_ms, is_purge, retained: None });
         record.limits.reserved_bytes = 0;
         Ok(record)
     }
@@ -114,16 +153,14 @@ impl ControlState {
         }
         let record = self.deleted_volume(name).ok_or_else(|| Rejection::NoDeletedVolume(name.clone()))?;
         let id = record.id;
-        self.volume_by_id_mut(id)?.deleted_unix_ms = None;
-        self.work.purged.remove(&id);
-        self.work.retained.remove(&id);
+        self.volume_by_id_mut(id)?.deletion = None;
         self.raise_revision(id, 1);
         Ok(Outcome::Changed)
     }
 
     pub(super) fn purge_deleted_volume(&mut self, id: VolumeId, deleted_unix_ms: u64) -> Outcome {
         let is_meant =
-            self.volume_by_id(id).is_some_and(|record| record.deleted_unix_ms == Some(deleted_unix_ms));
+            self.volume_by_id(id).is_some_and(|record| record.deleted_unix_ms() == Some(deleted_unix_ms));
         if !is_meant || self.may_be_needed(id) {
             return Outcome::Unchanged;
         }
@@ -163,23 +200,14 @@ impl ControlState {
             self.purge(clone, now_unix_ms);
         }
         let Some(record) = self.volumes.remove(&id) else { return };
-        if let Some(own) = self.replications.remove(&id).filter(|replication| !replication.is_read_only()) {
-            self.set_departure(&own, Some(super::catalog::Departure::Deleted));
+        if let Some(own) = record.replication.as_ref().filter(|replication| !replication.is_read_only()) {
+            self.set_departure(own, Some(super::catalog::Departure::Deleted));
         }
         self.drop_unused_catalogs();
-        self.work.third_site.histories.remove(&id);
         self.retire_luns(id, None);
-        self.compression.volumes.remove(&id);
-        self.work.rollbacks.remove(&id);
         self.leave_group_rollback(id);
-        self.hosts.nvme.volumes.remove(&id);
         self.detach_policies(id);
-        self.work.purged.remove(&id);
-        self.work.retained.remove(&id);
-        self.work.snapshots.remove(&id);
-        self.work.migrations.remove(&id);
-        self.work.former_replicas.remove(&id);
-        let deleted_unix_ms = record.deleted_unix_ms.unwrap_or(now_unix_ms);
+        let deleted_unix_ms = record.deleted_unix_ms().unwrap_or(now_unix_ms);
         if let Some(former) = self.former_labels_of(&record, deleted_unix_ms) {
             self.keep_labels(former);
         }

@@ -49,12 +49,12 @@ pub enum FormerChapCommand {
 impl ControlState {
     /// The changes of credentials that are in progress.
     pub fn former_chap(&self) -> &BTreeMap<InitiatorName, FormerChap> {
-        &self.hosts.former_chap
+        &self.former_chap
     }
 
     /// [`Self::prune_former_chap`] must follow.
     pub(super) fn change_former_chap(&mut self, command: FormerChapCommand) {
-        let mut all = std::mem::take(&mut self.hosts.former_chap);
+        let mut all = std::mem::take(&mut self.former_chap);
         match command {
             FormerChapCommand::Keep(mut sessions) => {
                 for (initiator, (owner, chap)) in self.chap_in_force() {
@@ -78,21 +78,21 @@ impl ControlState {
             }
             FormerChapCommand::Revoke(initiators) => all.retain(|name, _| !initiators.contains(name)),
         }
-        self.hosts.former_chap = all;
+        self.former_chap = all;
     }
 
     /// Ends the changes that no node waits for, and those of initiators that have no credentials any more.
     pub(super) fn prune_former_chap(&mut self) {
-        if self.hosts.former_chap.is_empty() {
+        if self.former_chap.is_empty() {
             return;
         }
-        let mut all = std::mem::take(&mut self.hosts.former_chap);
+        let mut all = std::mem::take(&mut self.former_chap);
         let in_force = self.chap_in_force();
         all.retain(|initiator, former| {
             former.awaited.retain(|node, sessions| *sessions > 0 && self.nodes.contains_key(node));
             !former.awaited.is_empty() && in_force.contains_key(initiator)
         });
-        self.hosts.former_chap = all;
+        self.former_chap = all;
     }
 }
 

@@ -51,16 +51,10 @@ impl FormerPolicies {
 }
 
 impl ControlState {
-    /// What volumes keep of their former policies.
-    pub fn former_policies(&self) -> &BTreeMap<VolumeId, FormerPolicies> {
-        &self.former_policies
-    }
-
     /// How long a volume's recovery points are kept: for its retention window, or that of a former policy.
     pub fn window_in_effect(&self, record: &VolumeRecord) -> Option<RetentionSeconds> {
-        let former = self.former_policies.get(&record.id).and_then(|former| former.window);
-        self.retention_of(record)
-            .max(former.filter(|_| !self.is_replica(record.id)).map(|window| window.seconds))
+        let former = record.former_policies.window;
+        self.retention_of(record).max(former.filter(|_| !record.is_replica()).map(|window| window.seconds))
     }
 
     /// Makes a change that may take policies from these volumes, or give them back.
@@ -74,7 +68,7 @@ impl ControlState {
         for (id, before) in before {
             let after = self.applied_policies(id);
             if before != after {
-                self.change_former_policies(id, |former| former.note_change(&before, &after));
+                self.change_volume(id, |record| record.former_policies.note_change(&before, &after));
             }
         }
         Ok(outcome)
@@ -86,28 +80,12 @@ impl ControlState {
         expected: &FormerPolicies,
         next: FormerPolicies,
     ) -> Outcome {
-        let present = self.former_policies.get(&id).cloned().unwrap_or_default();
-        if self.volume_by_id(id).is_none() || present != *expected || present == next {
-            return Outcome::Unchanged;
+        match self.volume_by_id_mut(id) {
+            Ok(record) if record.former_policies == *expected => {
+                Outcome::of_setting(&mut record.former_policies, next)
+            }
+            _ => Outcome::Unchanged,
         }
-        self.change_former_policies(id, |former| *former = next);
-        Outcome::Changed
-    }
-
-    /// Returns whether the volume had such a window.
-    pub(super) fn end_former_window(&mut self, id: VolumeId) -> bool {
-        self.change_former_policies(id, |former| former.window.take().is_some())
-    }
-
-    fn change_former_policies<T>(
-        &mut self,
-        id: VolumeId,
-        change: impl FnOnce(&mut FormerPolicies) -> T,
-    ) -> T {
-        let mut former = self.former_policies.remove(&id).unwrap_or_default();
-        let result = change(&mut former);
-        self.former_policies.extend((!is_zero(&former)).then_some((id, former)));
-        result
     }
 
     fn applied_policies(&self, id: VolumeId) -> Applied {

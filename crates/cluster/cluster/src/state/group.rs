@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::volume::{VolumeRecord, Watermark};
 use super::{Category, Command, ControlState, Rejection};
-use crate::name::{NodeName, VolumeName};
+use crate::name::NodeName;
 use gemel_base::units::VolumeId;
 use gemel_volume::snapshot::SnapshotRecord;
 
@@ -189,13 +189,6 @@ impl ControlState {
         })
     }
 
-    pub(super) fn check_no_group_rollback(&self, id: VolumeId, volume: &VolumeName) -> Result<(), Rejection> {
-        match self.group_rollback_of(id) {
-            Some(_) => Err(Category::Conflict.because(message!("group-rollback-in-progress", volume))),
-            None => Ok(()),
-        }
-    }
-
     /// The others go on without a volume that is purged.
     pub(super) fn leave_group_rollback(&mut self, volume: VolumeId) {
         let Some(id) = self.group_rollback_of(volume) else { return };
@@ -242,16 +235,7 @@ impl ControlState {
                 .filter(|record| !record.is_deleted())
                 .ok_or(Rejection::NoSuchVolumeId(*id))?;
             record.check_epoch(record.epoch)?;
-            if record.import.is_some()
-                || record.is_snapshot_export
-                || self.is_replica(*id)
-                || self.is_closed_by_switch(*id)
-            {
-                return Err(
-                    Category::Conflict.because(message!("group-member-read-only", volume = record.name))
-                );
-            }
-            self.check_no_group_rollback(*id, &record.name)
+            self.check_act(record, super::Act::RollBackGroup)
         })
     }
 
@@ -266,8 +250,9 @@ impl ControlState {
             (rollback.phase, rollback.waiting) = (Phase::Committed, volumes);
             return;
         }
-        for volume in volumes.into_iter().filter(|_| rollback.plan.discard) {
-            self.work.snapshots.entry(volume).or_default().insert(id);
+        let discards = rollback.plan.discard;
+        for volume in volumes.into_iter().filter(|_| discards) {
+            self.change_volume(volume, |record| record.deleted_snapshots.insert(id));
         }
         self.end_rollback(id, Ending::Done);
     }

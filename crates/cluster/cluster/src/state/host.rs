@@ -10,33 +10,32 @@ use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
 use super::access::{AllowedInitiator, InitiatorChap};
-use super::former_chap::{FormerChap, FormerChapCommand};
+use super::former_chap::FormerChapCommand;
 use super::lun::{LunChoice, SharedTarget};
-use super::nvme::Nvme;
 use super::portals::NodePortal;
 use super::rejection::Category;
-use super::{Command, ControlState, Outcome, Rejection, is_zero};
+use super::{ControlState, Outcome, Rejection, VolumeKind, is_zero};
 use crate::name::{HostGroupName, HostName, InitiatorName, NodeName, VolumeName};
 
-/// The part of the state that describes hosts.
+/// A host or a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Hosts {
+pub(super) struct HostRecord {
+    /// Those of a group are without the initiators of its hosts.
+    pub(super) initiators: BTreeSet<InitiatorName>,
+    /// The hosts in a group.
     #[serde(skip_serializing_if = "is_zero")]
-    pub(super) initiators: BTreeMap<HostName, BTreeSet<InitiatorName>>,
-    /// The hosts in each group that has any.
+    pub(super) hosts: BTreeSet<HostName>,
     #[serde(skip_serializing_if = "is_zero")]
-    pub(super) groups: BTreeMap<HostGroupName, BTreeSet<HostName>>,
-    /// By host or group.
+    pub(super) chap: Option<InitiatorChap>,
+    #[serde(skip_serializing_if = "is_zero", with = "super::shared_records::optional")]
+    pub(super) target: Option<Arc<SharedTarget>>,
+    /// The label of the scope that has created it.
     #[serde(skip_serializing_if = "is_zero")]
-    pub(super) chap: BTreeMap<AllowedInitiator, InitiatorChap>,
-    /// By host or group.
-    #[serde(skip_serializing_if = "is_zero", with = "super::shared_records")]
-    pub(super) targets: BTreeMap<AllowedInitiator, Arc<SharedTarget>>,
+    pub(super) scope: Option<String>,
+    /// Whether its credentials were last set from outside that scope.
     #[serde(skip_serializing_if = "is_zero")]
-    pub(super) nvme: Nvme,
-    #[serde(skip_serializing_if = "is_zero")]
-    pub(super) former_chap: BTreeMap<InitiatorName, FormerChap>,
+    pub(super) has_foreign_chap: bool,
 }
 
 /// A change of hosts or LUNs. All can be repeated safely.
@@ -136,11 +135,14 @@ pub enum HostCommand {
 
 impl ControlState {
     pub fn hosts(&self) -> impl Iterator<Item = (&HostName, &BTreeSet<InitiatorName>)> {
-        self.hosts.initiators.iter()
+        self.host_records.iter().filter_map(|(entry, record)| match entry {
+            AllowedInitiator::Host(name) => Some((name, &record.initiators)),
+            _ => None,
+        })
     }
 
     pub fn host(&self, name: &HostName) -> Option<&BTreeSet<InitiatorName>> {
-        self.hosts.initiators.get(name)
+        Some(&self.host_records.get(&AllowedInitiator::Host(name.clone()))?.initiators)
     }
 
     /// The host that has this initiator.
@@ -149,30 +151,36 @@ impl ControlState {
     }
 
     pub fn hosts_of_group(&self, group: &HostGroupName) -> impl Iterator<Item = &HostName> + use<'_> {
-        self.hosts.groups.get(group).into_iter().flatten()
+        self.host_records
+            .get(&AllowedInitiator::Group(group.clone()))
+            .into_iter()
+            .flat_map(|record| &record.hosts)
     }
 
     pub fn groups_of_host<'a>(&'a self, host: &'a HostName) -> impl Iterator<Item = &'a HostGroupName> {
-        self.hosts.groups.iter().filter(|(_, hosts)| hosts.contains(host)).map(|(group, _)| group)
+        self.group_records().filter(|(_, record)| record.hosts.contains(host)).map(|(group, _)| group)
     }
 
     /// The initiators that an access list entry names. None for `*`.
     pub fn members<'a>(&'a self, entry: &'a AllowedInitiator) -> BTreeSet<&'a InitiatorName> {
-        let of_host = |host| self.host(host).into_iter().flatten();
-        match entry {
-            AllowedInitiator::Everyone => BTreeSet::new(),
-            AllowedInitiator::Named(name) => [name].into(),
-            AllowedInitiator::Host(host) => of_host(host).collect(),
-            AllowedInitiator::Group(group) => {
-                let own = self.host_group(group).into_iter().flatten();
-                own.chain(self.hosts_of_group(group).flat_map(of_host)).collect()
-            }
-        }
+        let Some(record) = self.host_records.get(entry) else {
+            return if let AllowedInitiator::Named(name) = entry { [name].into() } else { BTreeSet::new() };
+        };
+        record
+            .initiators
+            .iter()
+            .chain(record.hosts.iter().filter_map(|host| self.host(host)).flatten())
+            .collect()
+    }
+
+    /// Whether `entry` names a host or group that exists.
+    pub fn has_entry(&self, entry: &AllowedInitiator) -> bool {
+        self.host_records.contains_key(entry)
     }
 
     /// The hosts and groups that have CHAP credentials.
     pub fn shared_chap(&self) -> impl Iterator<Item = (&AllowedInitiator, &InitiatorChap)> {
-        self.hosts.chap.iter()
+        self.host_records.iter().filter_map(|(owner, record)| Some((owner, record.chap.as_ref()?)))
     }
 
     /// The credentials that each initiator must use, with their owner: its own, else its host's, else its group's.
@@ -186,47 +194,16 @@ impl ControlState {
         shared.chain(own).collect()
     }
 
-    /// The commands that recreate the hosts, their groups' members and their credentials, once the groups exist.
-    pub fn host_commands(&self) -> Vec<Command> {
-        let hosts = self.hosts().map(|(name, added)| HostCommand::Change {
-            name: name.clone(),
-            added: added.clone(),
-            removed: BTreeSet::new(),
-        });
-        let groups = self.hosts.groups.iter().map(|(name, hosts)| HostCommand::ChangeGroup {
-            name: name.clone(),
-            added: hosts.iter().cloned().map(AllowedInitiator::Host).collect(),
-            removed: BTreeSet::new(),
-        });
-        let chap = self
-            .shared_chap()
-            .map(|(owner, chap)| HostCommand::SetChap { owner: owner.clone(), chap: Some(chap.clone()) });
-        hosts.chain(groups).chain(chap).map(Command::Hosts).collect()
-    }
-
-    /// The commands that recreate the shared targets, once the access lists exist.
-    pub fn target_commands(&self) -> impl Iterator<Item = Command> {
-        self.shared_targets().map(|(owner, target)| {
-            Command::Hosts(HostCommand::RestoreTarget {
-                owner: owner.clone(),
-                target: SharedTarget::clone(target),
-            })
-        })
-    }
-
     /// Whether both states have the same hosts, groups, CHAP credentials and protocols of volumes.
     pub fn has_same_hosts(&self, other: &Self) -> bool {
-        let (own, theirs) = (&self.hosts, &other.hosts);
-        own.former_chap == theirs.former_chap
-            && (&self.host_groups, &self.chap, &own.initiators, &own.groups, &own.chap, &own.nvme.volumes)
-                == (
-                    &other.host_groups,
-                    &other.chap,
-                    &theirs.initiators,
-                    &theirs.groups,
-                    &theirs.chap,
-                    &theirs.nvme.volumes,
-                )
+        fn hosts(state: &ControlState) -> impl Iterator<Item = impl PartialEq> {
+            state.host_records.iter().map(|(entry, host)| (entry, &host.initiators, &host.hosts, &host.chap))
+        }
+        let [own, theirs] =
+            [self, other].map(|state| state.volumes_of(VolumeKind::Nvme).map(|record| record.id));
+        (&self.chap, &self.former_chap) == (&other.chap, &other.former_chap)
+            && hosts(self).eq(hosts(other))
+            && own.eq(theirs)
     }
 }
 
@@ -242,9 +219,9 @@ impl ControlState {
                 Ok(())
             }
             HostCommand::Map { volume, owner, lun, is_read_only, force, keeps_formatting } => {
-                let kept = keeps_formatting.then(|| next.formatting.clone());
+                let is_kept = keeps_formatting && next.is_formatting(&volume);
                 next.allow_initiator(&volume, owner.clone(), is_read_only)?;
-                next.formatting.extend(kept.into_iter().flatten());
+                next.volume_mut(&volume)?.is_formatting |= is_kept;
                 next.map_lun(&volume, owner, lun, force)?;
                 next.check_namespaces(&volume)
             }
@@ -279,14 +256,15 @@ impl ControlState {
 
     /// The keyword of the invariant that the hosts violate, if any.
     pub(super) fn violated_host_invariant(&self) -> Option<&'static str> {
-        let Hosts { initiators, groups, chap, targets, .. } = &self.hosts;
         let mut seen = BTreeSet::new();
-        let is_sound = initiators.values().flatten().all(|initiator| seen.insert(initiator))
-            && groups.keys().all(|group| self.host_group(group).is_some())
-            && groups.values().flatten().all(|host| initiators.contains_key(host))
-            && chap.keys().chain(targets.keys()).all(|owner| self.check_owner(owner).is_ok())
-            && self.chap_conflict().is_none()
-            && targets.iter().all(|(owner, target)| self.is_sound_target(owner, target));
+        let is_sound =
+            self.hosts().flat_map(|(_, initiators)| initiators).all(|initiator| seen.insert(initiator))
+                && self.host_records.iter().all(|(owner, record)| {
+                    self.check_owner(owner).is_ok()
+                        && record.hosts.iter().all(|host| self.host(host).is_some())
+                })
+                && self.chap_conflict().is_none()
+                && self.shared_targets().all(|(owner, target)| self.is_sound_target(owner, target));
         (!is_sound).then_some("hosts")
     }
 
@@ -298,15 +276,18 @@ impl ControlState {
         }
     }
 
-    /// Removes everything that refers to a host or group which is on no access list of a volume in use.
-    pub(super) fn forget(&mut self, entry: &AllowedInitiator) {
-        for deleted in self.volumes.values_mut().filter(|record| record.access.contains(entry)) {
-            Arc::make_mut(deleted).deny(entry);
-        }
+    /// The record of a host or group, which is created if necessary.
+    pub(super) fn host_record_mut(&mut self, owner: AllowedInitiator) -> &mut HostRecord {
+        Arc::make_mut(self.host_records.entry(owner).or_default())
+    }
+
+    /// Removes a host or group which is on no access list of a volume in use. Returns whether it existed.
+    pub(super) fn forget(&mut self, entry: &AllowedInitiator) -> bool {
+        self.change_volumes(VolumeKind::Deleted, |record| _ = record.deny(entry));
         self.accepted_single_paths.remove(entry);
-        self.hosts.chap.remove(entry);
-        self.hosts.targets.remove(entry);
+        let existed = self.host_records.remove(entry).is_some();
         self.prune_former_chap();
+        existed
     }
 
     fn change_host(
@@ -320,7 +301,7 @@ impl ControlState {
                 return Err(Category::Exists.because(message!("initiator-has-host", initiator, host)));
             }
         }
-        let initiators = self.hosts.initiators.entry(name.clone()).or_default();
+        let initiators = &mut self.host_record_mut(AllowedInitiator::Host(name.clone())).initiators;
         initiators.extend(added);
         initiators.retain(|initiator| !removed.contains(initiator));
         match initiators.len() {
@@ -328,7 +309,7 @@ impl ControlState {
             count if count > MAX_HOST_INITIATORS => {
                 Err(Rejection::LimitReached { what: "host-initiators", limit: MAX_HOST_INITIATORS })
             }
-            _ if self.hosts.initiators.len() > MAX_HOSTS => {
+            _ if self.hosts().count() > MAX_HOSTS => {
                 Err(Rejection::LimitReached { what: "hosts", limit: MAX_HOSTS })
             }
             _ => Ok(()),
@@ -344,7 +325,6 @@ impl ControlState {
             return Err(Category::Conflict.because(message!("host-in-group", host, group)));
         }
         self.forget(&entry);
-        self.hosts.initiators.remove(host);
         Ok(())
     }
 
@@ -368,10 +348,9 @@ impl ControlState {
         };
         let ((added, added_hosts), (removed, removed_hosts)) = (split(added)?, split(removed)?);
         self.change_initiators_of_group(group.clone(), added, &removed)?;
-        let hosts = self.hosts.groups.entry(group).or_default();
+        let hosts = &mut self.host_record_mut(AllowedInitiator::Group(group)).hosts;
         hosts.extend(added_hosts);
         hosts.retain(|host| !removed_hosts.contains(host));
-        self.hosts.groups.retain(|_, hosts| !hosts.is_empty());
         Ok(())
     }
 
@@ -381,20 +360,21 @@ impl ControlState {
         chap: Option<InitiatorChap>,
     ) -> Result<(), Rejection> {
         self.check_owner(&owner)?;
-        let Some(chap) = chap else {
-            self.hosts.chap.remove(&owner);
-            return Ok(());
-        };
-        if self.is_reflected(&owner, &chap)? {
+        if let Some(chap) = &chap
+            && self.is_reflected(&owner, chap)?
+        {
             return Err(Category::Invalid.because(message!("chap-secret-reused", initiator = owner)));
         }
-        self.hosts.chap.insert(owner, chap);
+        self.host_record_mut(owner).chap = chap;
         Ok(())
     }
 
     /// An initiator in two groups that both have credentials, and those groups.
     fn chap_conflict(&self) -> Option<(&InitiatorName, &AllowedInitiator, &AllowedInitiator)> {
-        let groups = self.hosts.chap.keys().filter(|owner| matches!(owner, AllowedInitiator::Group(_)));
+        let groups = self
+            .shared_chap()
+            .map(|(owner, _)| owner)
+            .filter(|owner| matches!(owner, AllowedInitiator::Group(_)));
         let mut members =
             groups.flat_map(|group| self.members(group).into_iter().map(move |name| (name, group)));
         let mut seen = BTreeMap::new();

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::access::AllowedInitiator;
+use super::host::HostRecord;
 use super::volume::VolumeRecord;
 use super::{Category, ControlState, Outcome, Rejection};
 use crate::name::{HostGroupName, InitiatorName, VolumeName};
@@ -12,12 +13,19 @@ use gemel_message::message;
 
 impl ControlState {
     pub fn host_groups(&self) -> impl Iterator<Item = (&HostGroupName, &BTreeSet<InitiatorName>)> {
-        self.host_groups.iter()
+        self.group_records().map(|(name, record)| (name, &record.initiators))
+    }
+
+    pub(super) fn group_records(&self) -> impl Iterator<Item = (&HostGroupName, &HostRecord)> {
+        self.host_records.iter().filter_map(|(entry, record)| match entry {
+            AllowedInitiator::Group(name) => Some((name, &**record)),
+            _ => None,
+        })
     }
 
     /// The initiators of a group, without those of its hosts.
     pub fn host_group(&self, name: &HostGroupName) -> Option<&BTreeSet<InitiatorName>> {
-        self.host_groups.get(name)
+        Some(&self.host_records.get(&AllowedInitiator::Group(name.clone()))?.initiators)
     }
 
     /// Names of the volumes whose access lists include the group.
@@ -39,23 +47,23 @@ impl ControlState {
         }
     }
 
+    /// Leaves the state changed if it fails, so it belongs in [`Self::change_checked`].
     pub(super) fn change_initiators_of_group(
         &mut self,
         name: HostGroupName,
         added: BTreeSet<InitiatorName>,
         removed: &BTreeSet<InitiatorName>,
     ) -> Result<(), Rejection> {
-        let before = self.host_groups.get(&name);
-        if before.is_none() && self.host_groups.len() >= MAX_GROUPS {
+        let initiators = &mut self.host_record_mut(AllowedInitiator::Group(name)).initiators;
+        initiators.extend(added);
+        initiators.retain(|initiator| !removed.contains(initiator));
+        let is_too_large = initiators.len() > MAX_INITIATORS;
+        if self.host_groups().count() > MAX_GROUPS {
             return Err(Rejection::LimitReached { what: "host-groups", limit: MAX_GROUPS });
         }
-        let mut initiators: BTreeSet<_> = before.into_iter().flatten().cloned().chain(added).collect();
-        initiators.retain(|initiator| !removed.contains(initiator));
-        if initiators.len() > MAX_INITIATORS {
-            let what = "group-initiators";
-            return Err(Rejection::LimitReached { what, limit: MAX_INITIATORS });
+        if is_too_large {
+            return Err(Rejection::LimitReached { what: "group-initiators", limit: MAX_INITIATORS });
         }
-        self.host_groups.insert(name, initiators);
         Ok(())
     }
 
@@ -63,9 +71,7 @@ impl ControlState {
         if let Some(volume) = self.volumes_of_group(name).next() {
             return Err(Category::Conflict.because(message!("host-group-in-use", group = name, volume)));
         }
-        self.forget(&AllowedInitiator::Group(name.clone()));
-        self.hosts.groups.remove(name);
-        Ok(if self.host_groups.remove(name).is_some() { Outcome::Changed } else { Outcome::Unchanged })
+        Ok(Outcome::of(self.forget(&AllowedInitiator::Group(name.clone()))))
     }
 
     /// Whether an access list names a group or a host that does not exist.

@@ -44,7 +44,10 @@ impl ControlState {
         import: Option<Import>,
     ) -> Result<Outcome, Rejection> {
         let name = self.volume_by_id(id).ok_or(Rejection::NoSuchVolumeId(id))?.name.clone();
-        self.check_no_group_rollback(id, &name)?;
+        if self.group_rollback_of(id).is_some() {
+            return Err(super::Category::Conflict
+                .because(gemel_message::message!("group-rollback-in-progress", volume = name)));
+        }
         let record = self.volume_mut(&name)?;
         if record.import != expected {
             return Err(Rejection::OtherImport(name));

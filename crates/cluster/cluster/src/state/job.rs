@@ -72,7 +72,7 @@ impl ControlState {
     pub fn pace(&self, job: JobId) -> Pace {
         let mut pace =
             self.work.paces.iter().find(|(id, _)| *id == job).map(|(_, pace)| *pace).unwrap_or_default();
-        if let Some(own) = self.migrations().get(&job.volume()).filter(|_| job.kind == JobKind::Migration) {
+        if let Some(own) = self.migration(job.volume()).filter(|_| job.kind == JobKind::Migration) {
             pace.bytes_per_second = own.settings.limit_bytes_per_second;
         }
         pace
@@ -82,9 +82,7 @@ impl ControlState {
         if self.pace(job) == pace {
             return Outcome::Unchanged;
         }
-        if let Some(own) =
-            self.work.migrations.get_mut(&job.volume()).filter(|_| job.kind == JobKind::Migration)
-        {
+        if let Some(own) = self.migration_mut(job.volume()).filter(|_| job.kind == JobKind::Migration) {
             own.settings.limit_bytes_per_second = pace.bytes_per_second;
         }
         let volumes = &self.volumes;

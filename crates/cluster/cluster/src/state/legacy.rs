@@ -10,7 +10,7 @@ use super::format::BASE_FORMAT;
 use super::recovery::VolumeLabel;
 use super::replication::ReplicationCommand;
 use super::volume::{MAX_VOLUMES, MIN_VOLUME_BYTES, VolumeRecord};
-use super::{Command, ControlState, Rejection};
+use super::{Command, ControlState, Rejection, VolumeKind};
 use gemel_base::units::VolumeId;
 
 /// A state of an even older format is read as this one. Its missing fields have defaults.
@@ -45,17 +45,19 @@ pub(super) enum Rule {
     RetiredTargets,
     /// The labels of a relabelled or purged volume are remembered.
     FormerLabels,
+    /// A record is stored in one piece ([`super::layout`]).
+    OneRecord,
 }
 
 impl Rule {
-    fn first_format(self) -> u32 {
+    pub(super) fn first_format(self) -> u32 {
         match self {
             Self::SecretUrls => 12,
             Self::DeletedVolumesStay | Self::RedoneChanges => 20,
             Self::DeferredDeletion | Self::OriginOfEmptyClone => 21,
             Self::RedoneMirroring | Self::CompressedClones | Self::IdleVolumesCountByData => 22,
             Self::MigrationOnNewPool | Self::ForcedRevision | Self::MovedEntries => 23,
-            Self::RetiredTargets | Self::FormerLabels => 24,
+            Self::RetiredTargets | Self::FormerLabels | Self::OneRecord => 24,
         }
     }
 }
@@ -161,10 +163,12 @@ impl ControlState {
         if format >= BASE_FORMAT {
             return;
         }
-        self.work.third_site.histories.clear();
+        self.change_volumes(VolumeKind::Replicated, |record| record.role_history = Default::default());
         self.remotes.identity_generation = 0;
         if format < 22 {
-            self.former_policies.clear();
+            self.change_volumes(VolumeKind::FormerlyProtected, |record| {
+                record.former_policies = Default::default()
+            });
             self.catalogs.clear();
         }
         if format < 10 {

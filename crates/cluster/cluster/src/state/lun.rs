@@ -68,21 +68,17 @@ impl SharedTarget {
         let is_free = |lun: &u16| !self.retired.contains_key(lun);
         former.or_else(|| unused().find(is_free)).or_else(|| unused().next().filter(|_| force))
     }
-
-    fn retire(&mut self, lun: u16) {
-        self.retired.extend(self.luns.remove_entry(&lun));
-    }
 }
 
 impl ControlState {
     /// The shared targets, by owner. An unchanged one is the same `Arc` in later states.
     pub fn shared_targets(&self) -> impl Iterator<Item = (&AllowedInitiator, &Arc<SharedTarget>)> {
-        self.hosts.targets.iter()
+        self.host_records.iter().filter_map(|(owner, record)| Some((owner, record.target.as_ref()?)))
     }
 
     /// The target of a host or group.
     pub fn shared_target(&self, owner: &AllowedInitiator) -> Option<&SharedTarget> {
-        self.hosts.targets.get(owner).map(Arc::as_ref)
+        self.host_records.get(owner)?.target.as_deref()
     }
 
     /// The iSCSI name of that target.
@@ -95,7 +91,9 @@ impl ControlState {
     /// does, and must not reach them through the disks that they have.
     #[must_use]
     pub fn with_renamed_targets(mut self, random: u32) -> Self {
-        for target in self.hosts.targets.values_mut().map(Arc::make_mut) {
+        let targets =
+            self.host_records.values_mut().filter_map(|record| Arc::make_mut(record).target.as_mut());
+        for target in targets.map(Arc::make_mut) {
             target.tag ^= random.max(1);
             target.retired.clear();
         }
@@ -142,7 +140,7 @@ impl ControlState {
         }
         target.retired.remove(&lun);
         target.luns.insert(lun, id);
-        self.hosts.targets.insert(owner, Arc::new(target));
+        self.host_record_mut(owner).target = Some(Arc::new(target));
         Ok(())
     }
 
@@ -153,8 +151,8 @@ impl ControlState {
     ) -> Result<(), Rejection> {
         let id = self.volume_mut(volume)?.id;
         self.deny_initiator(volume, owner)?;
-        if let Some(target) = self.hosts.targets.get_mut(owner) {
-            Arc::make_mut(target).retired.retain(|_, former| *former != id);
+        if let Some(target) = self.shared_target_mut(owner) {
+            target.retired.retain(|_, former| *former != id);
         }
         Ok(())
     }
@@ -165,8 +163,8 @@ impl ControlState {
         luns: &BTreeSet<u16>,
     ) -> Result<(), Rejection> {
         self.check_owner(owner)?;
-        if let Some(target) = self.hosts.targets.get_mut(owner) {
-            Arc::make_mut(target).retired.retain(|lun, _| !luns.contains(lun));
+        if let Some(target) = self.shared_target_mut(owner) {
+            target.retired.retain(|lun, _| !luns.contains(lun));
         }
         Ok(())
     }
@@ -200,13 +198,18 @@ impl ControlState {
 
     /// Retires a volume's LUN in the target of `owner`, or in all targets.
     pub(super) fn retire_luns(&mut self, volume: VolumeId, owner: Option<&AllowedInitiator>) {
-        let targets =
-            self.hosts.targets.iter_mut().filter(|(target, _)| owner.is_none_or(|owner| owner == *target));
-        for (_, target) in targets {
-            if let Some(lun) = target.lun_of(volume) {
-                Arc::make_mut(target).retire(lun);
+        let targets = self.shared_targets().filter(|(other, _)| owner.is_none_or(|owner| owner == *other));
+        for (lun, owner) in Vec::from_iter(
+            targets.filter_map(|(owner, target)| Some((target.lun_of(volume)?, owner.clone()))),
+        ) {
+            if let Some(target) = self.shared_target_mut(&owner) {
+                target.retired.extend(target.luns.remove_entry(&lun));
             }
         }
+    }
+
+    fn shared_target_mut(&mut self, owner: &AllowedInitiator) -> Option<&mut SharedTarget> {
+        Arc::make_mut(self.host_records.get_mut(owner)?).target.as_mut().map(Arc::make_mut)
     }
 
     pub(super) fn restore_target(
@@ -218,7 +221,7 @@ impl ControlState {
         if !self.is_sound_target(&owner, &target) {
             return Err(Category::Invalid.because(message!("target-inconsistent", owner)));
         }
-        self.hosts.targets.insert(owner, Arc::new(target));
+        self.host_record_mut(owner).target = Some(Arc::new(target));
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::secret::{Secret, SecretContext, SecretWithContext};
 use super::volume::{Redundancy, VolumeRecord};
-use super::{Category, Command, ControlState, Rejection, is_zero};
+use super::{Act, Category, Command, ControlState, Rejection, VolumeKind, is_zero};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
@@ -183,14 +183,20 @@ impl From<MigrationCommand> for Command {
 
 impl ControlState {
     /// All migrations, also those that have ended.
-    pub fn migrations(&self) -> &BTreeMap<VolumeId, Migration> {
-        &self.work.migrations
+    pub fn migrations(&self) -> impl Iterator<Item = (&VolumeRecord, &Migration)> {
+        self.volumes_of(VolumeKind::Migrated).filter_map(|record| Some((record, record.migration.as_ref()?)))
     }
 
-    /// Whether a volume depends on no source.
-    pub fn has_all_data(&self, record: &VolumeRecord) -> bool {
-        self.migrations().is_empty()
-            || self.migrations().get(&self.root_of(record).id).is_none_or(|migration| !migration.is_active())
+    pub fn active_migrations(&self) -> impl Iterator<Item = (&VolumeRecord, &Migration)> {
+        self.migrations().filter(|(_, migration)| migration.is_active())
+    }
+
+    pub fn migration(&self, volume: VolumeId) -> Option<&Migration> {
+        self.volume_by_id(volume)?.migration.as_ref()
+    }
+
+    pub(super) fn migration_mut(&mut self, volume: VolumeId) -> Option<&mut Migration> {
+        self.volume_by_id_mut(volume).ok()?.migration.as_mut()
     }
 
     /// Whether a volume takes part in the cuts of its replication group. One that cannot be sent yet would hold up the others.
@@ -205,7 +211,7 @@ impl ControlState {
                     && self.replication_group(replication).len() > 1
             })
         };
-        self.has_all_data(record) && !(self.has_migration_errors(record) && is_new_member())
+        self.allows(record, Act::ReadAll) && !(self.has_migration_errors(record) && is_new_member())
     }
 
     /// Whether a migration may have left unreadable blocks in a volume, or in the origin of a clone.
@@ -217,19 +223,19 @@ impl ControlState {
                 ancestor.origin.is_some() && Some(ancestor.id) <= migration.last_unrepaired_clone
             })
         };
-        let migration = self.migrations().get(&self.root_of(record).id);
+        let migration = self.root_of(record).migration.as_ref();
         migration.is_some_and(|migration| migration.has_left_errors() || predates_repair(migration))
     }
 
     /// The origin that stands for the source, if a new replica must be linked to it.
     pub fn source_origin(&self, volume: VolumeId) -> Option<(VolumeId, Version)> {
-        let linked = self.migrations().get(&volume).filter(|migration| migration.phase < Phase::Unlinking);
+        let linked = self.migration(volume).filter(|migration| migration.phase < Phase::Unlinking);
         linked.map(|migration| migration.settings.identity.link().origin())
     }
 
     /// The phase that `node` has to work on now, and from where.
     pub fn migration_step(&self, volume: VolumeId, node: &NodeName) -> Option<(Phase, Position)> {
-        let (own, record) = (self.migrations().get(&volume)?, self.volume_by_id(volume)?);
+        let (own, record) = (self.migration(volume)?, self.volume_by_id(volume)?);
         let is_due = match own.phase {
             _ if !record.in_sync.contains(node) || record.recovery.is_some() || own.differs_at.is_some() => {
                 false
@@ -240,6 +246,13 @@ impl ControlState {
         // The last node that a phase waited for may have left the volume.
         let has_work = !own.has_finished(record, node) || own.is_phase_complete(record);
         (is_due && has_work).then(|| (own.phase, own.position(record, node)))
+    }
+}
+
+impl VolumeRecord {
+    /// Whether it has a migration that has not ended.
+    pub fn is_migrating(&self) -> bool {
+        self.migration.as_ref().is_some_and(Migration::is_active)
     }
 }
 
@@ -351,7 +364,7 @@ impl OutdatedLinks {
         is_whole: bool,
     ) -> bool {
         // Every node has unlinked before the end. The primary is not reset, because both pools may have gone back.
-        let is_done = state.migrations().get(&record.id).is_some_and(|migration| !migration.is_active());
+        let is_done = state.migration(record.id).is_some_and(|migration| !migration.is_active());
         let is_current = is_whole && record.in_sync.contains(node) && (!is_done || record.primary == *node);
         let has_other = record.in_sync.iter().any(|other| other != node);
         state.source_origin(record.id).is_none()
@@ -362,10 +375,10 @@ impl OutdatedLinks {
 
     /// Whether its link must be removed now. It stays while the replica might be served. Without a record of the migration, the other
     /// copy may be incomplete too, so it stays until a resync has succeeded.
-    pub fn must_unlink(&self, state: &ControlState, record: &VolumeRecord, node: &NodeName) -> bool {
+    pub fn must_unlink(&self, record: &VolumeRecord, node: &NodeName) -> bool {
         let is_resynced =
             record.began_by == Some(super::volume::Transition::Expand) && record.primary != *node;
-        let is_due = |reset_in: &u32| match state.migrations().contains_key(&record.id) {
+        let is_due = |reset_in: &u32| match record.migration.is_some() {
             true => !record.in_sync.contains(node),
             false => is_resynced && record.epoch > *reset_in,
         };
@@ -387,11 +400,11 @@ impl ControlState {
                 let is_due = self.migration_step(volume, &node).is_some_and(|(due, from)| {
                     due == phase && from.epoch == position.epoch && from.block <= position.block
                 });
-                let known = self.work.migrations.get_mut(&volume).zip(self.volumes.get(&volume));
-                let Some((own, record)) = known.filter(|_| is_due) else { return Ok(false) };
+                let record = self.shared_volume(volume).filter(|_| is_due).cloned();
+                let Some((record, own)) = record.zip(self.migration_mut(volume)) else { return Ok(false) };
                 own.bad_area.take_if(|(stopped, area)| *stopped == node && area.start < position.block);
                 own.positions.insert(node, position);
-                if own.is_phase_complete(record) {
+                if own.is_phase_complete(&record) {
                     own.next_phase();
                 }
                 Ok(true)
@@ -399,36 +412,30 @@ impl ControlState {
             MigrationCommand::BadArea { volume, node, blocks } => {
                 let is_due = self.migration_step(volume, &node).is_some();
                 let own = self
-                    .work
-                    .migrations
-                    .get_mut(&volume)
+                    .migration_mut(volume)
                     .filter(|migration| is_due && !migration.given_up.contains(&blocks));
                 Ok(own.map(|migration| migration.bad_area = Some((node, blocks))).is_some())
             }
             MigrationCommand::Repaired(volume) => {
                 let last = self.clones(volume).map(|clone| clone.id).max();
-                let own = self.work.migrations.get_mut(&volume).filter(|migration| !migration.is_repaired);
+                let own = self.migration_mut(volume).filter(|migration| !migration.is_repaired);
                 Ok(own
                     .map(|migration| (migration.is_repaired, migration.last_unrepaired_clone) = (true, last))
                     .is_some())
             }
             MigrationCommand::Decide(volume, decision) => self.decide(volume, decision),
             MigrationCommand::Differs { volume, block } => {
-                let comparing = self
-                    .work
-                    .migrations
-                    .get_mut(&volume)
-                    .filter(|migration| migration.phase == Phase::Comparing);
+                let comparing =
+                    self.migration_mut(volume).filter(|migration| migration.phase == Phase::Comparing);
                 Ok(comparing.is_some_and(|migration| migration.differs_at.replace(block) != Some(block)))
             }
         }
     }
 
     fn decide(&mut self, id: VolumeId, decision: Decision) -> Result<bool, Rejection> {
-        let record = self.volumes.get(&id).ok_or(Rejection::NoSuchVolumeId(id))?;
+        let record = self.volume_by_id_mut(id)?;
         let (volume, refused) = (&record.name, |reason| Err(Category::Conflict.because(reason)));
-        let Some(own) =
-            self.work.migrations.get_mut(&id).filter(|migration| migration.phase < Phase::Unlinking)
+        let Some(own) = record.migration.as_mut().filter(|migration| migration.phase < Phase::Unlinking)
         else {
             return Ok(false);
         };
@@ -471,7 +478,7 @@ impl ControlState {
         let record = self.volume(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
         let (id, is_new, is_local) = (record.id, record.epoch == 0, record.redundancy == Redundancy::Local);
         let needs_one_copy = || Category::Conflict.because(message!("migration-needs-local-volume", volume));
-        if let Some(own) = self.work.migrations.get_mut(&id).filter(|migration| migration.is_active()) {
+        if let Some(own) = self.migration_mut(id).filter(|migration| migration.is_active()) {
             let known = &own.settings.identity;
             if !known.is_same_disk(&settings.identity) {
                 return Err(Category::Conflict.because(message!("migration-other-disk", volume)));
@@ -496,18 +503,12 @@ impl ControlState {
         if !is_new && !is_local {
             return Err(needs_one_copy());
         }
-        if self.migrations().values().filter(|migration| migration.is_active()).count() >= MAX_MIGRATIONS {
+        if self.active_migrations().count() >= MAX_MIGRATIONS {
             return Err(Category::Conflict.because(message!("migrations-too-many", limit = MAX_MIGRATIONS)));
         }
-        self.work.migrations.insert(id, Migration { settings, ..Migration::default() });
+        self.volume_by_id_mut(id)?.migration = Some(Migration { settings, ..Migration::default() });
         Ok(true)
     }
-}
-
-/// Why work that reads the whole volume has to wait, if it does.
-pub fn waits_for_migration(state: &ControlState, record: &VolumeRecord) -> Option<Message> {
-    (!state.has_all_data(record))
-        .then(|| message!("migration-not-finished", volume = state.root_of(record).name))
 }
 
 fn is_redundant(record: &VolumeRecord) -> bool {

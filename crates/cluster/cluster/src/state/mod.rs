@@ -12,10 +12,12 @@ pub mod administrator;
 pub mod alert;
 mod apply;
 pub mod authority;
+mod backup;
 pub mod catalog;
 pub mod clone;
 mod command;
 mod compression;
+mod conflicts;
 pub mod deferred;
 pub mod deletion;
 pub mod detach;
@@ -31,6 +33,7 @@ pub mod host;
 pub mod host_group;
 pub mod import;
 pub mod job;
+mod layout;
 mod legacy;
 pub mod limits;
 pub mod lun;
@@ -77,12 +80,11 @@ use self::format::NEWEST_FORMAT;
 use self::node::{Description, KeyFingerprint, Node};
 use self::user::User;
 use self::volume::{Tombstone, VolumeRecord};
-use super::name::{
-    AlertName, ClusterName, HostGroupName, InitiatorName, NodeName, PolicyName, RoomName, UserName,
-};
+use super::name::{AlertName, ClusterName, InitiatorName, NodeName, PolicyName, RoomName, UserName};
 use gemel_base::units::VolumeId;
 
 pub use self::command::Command;
+pub use self::conflicts::Act;
 pub use self::outcome::Outcome;
 pub use self::rejection::{Category, Rejection};
 pub use self::volume_table::VolumeKind;
@@ -114,8 +116,6 @@ pub struct ControlState {
     /// Revoked keys of machines that were removed or replaced.
     #[serde(default)]
     void_keys: BTreeSet<KeyFingerprint>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    host_groups: BTreeMap<HostGroupName, BTreeSet<InitiatorName>>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     revoked_administrators: BTreeSet<NodeName>,
     /// Number of times that an unencrypted secret has been set.
@@ -128,18 +128,16 @@ pub struct ControlState {
     accepted_single_paths: BTreeSet<AllowedInitiator>,
     #[serde(default, skip_serializing_if = "is_zero")]
     remotes: remote::Remotes,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    replications: BTreeMap<VolumeId, replication::Replication>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "shared_records")]
     catalogs: BTreeMap<crate::name::RemoteName, std::sync::Arc<catalog::Catalog>>,
+    #[serde(default, skip_serializing_if = "is_zero", with = "shared_records")]
+    host_records: BTreeMap<AllowedInitiator, std::sync::Arc<host::HostRecord>>,
     #[serde(default, skip_serializing_if = "is_zero")]
-    hosts: host::Hosts,
+    former_chap: BTreeMap<InitiatorName, former_chap::FormerChap>,
     #[serde(default, skip_serializing_if = "is_zero", rename = "deferred")]
     work: work::Work,
     #[serde(default, skip_serializing_if = "is_zero")]
     policies: BTreeMap<PolicyName, policy::Policy>,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    former_policies: BTreeMap<VolumeId, former_policy::FormerPolicies>,
     #[serde(default, skip_serializing_if = "is_zero")]
     scopes: scope::Scopes,
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -152,11 +150,8 @@ pub struct ControlState {
     /// Counted while `is_rebalancing`.
     #[serde(default, skip_serializing_if = "is_zero")]
     displacements: u64,
-    /// Volumes that were blank when a host began to format them, and that nothing else can have written since.
     #[serde(default, skip_serializing_if = "is_zero")]
-    formatting: BTreeSet<VolumeId>,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    compression: compression::Compression,
+    compresses_new_volumes: bool,
     /// The target names that hosts have had access to and lost, oldest first. Those hosts may still try to log in.
     #[serde(default, skip_serializing_if = "is_zero")]
     retired_targets: Vec<crate::name::VolumeName>,
@@ -259,7 +254,13 @@ impl ControlState {
 
     /// Encodes the state; equal states give equal bytes. On a single node, the result contains unencrypted secrets.
     pub fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("maps with text keys and plain values always encode")
+        let encoded = match self.predates(legacy::Rule::OneRecord) {
+            true => {
+                serde_json::to_value(self).and_then(|state| serde_json::to_vec(&layout::with_tables(state)))
+            }
+            false => serde_json::to_vec(self),
+        };
+        encoded.expect("maps with text keys and plain values always encode")
     }
 
     /// Decodes the output of [`Self::encode`].
@@ -271,7 +272,11 @@ impl ControlState {
         if format > NEWEST_FORMAT {
             return Err(DecodeError::Newer { format });
         }
-        let mut state: Self = serde_json::from_slice(bytes).map_err(DecodeError::malformed)?;
+        let state = match format < legacy::Rule::OneRecord.first_format() {
+            true => layout::without_tables(bytes).and_then(|bytes| serde_json::from_slice(&bytes)),
+            false => serde_json::from_slice(bytes),
+        };
+        let mut state: Self = state.map_err(DecodeError::malformed)?;
         state.format.0 = format.max(legacy::OLDEST_FORMAT);
         match state.violated_invariant() {
             None => Ok(state),

@@ -93,16 +93,17 @@ impl ControlState {
         if let Some((key, _)) = changed.iter().find(|(key, value)| !is_label(key, value)) {
             return Err(Rejection::BadLabel { key: key.chars().take(MAX_KEY_BYTES).collect() });
         }
-        let mut labels = record.labels.clone();
+        let mut labels = record.shown_labels();
         labels.extend(changed);
         labels.retain(|_, value| !value.is_empty());
         if labels.len() > MAX_LABELS {
             return Err(Rejection::LimitReached { what: "labels", limit: MAX_LABELS });
         }
-        if (&description, &labels) == (&record.description, &record.labels) {
+        let retirement = labels.remove(super::deletion::RETIRED_LABEL);
+        if (&description, &labels, &retirement) == (&record.description, &record.labels, &record.retirement) {
             return Ok(Outcome::Unchanged);
         }
-        (record.description, record.labels) = (description, labels);
+        (record.description, record.labels, record.retirement) = (description, labels, retirement);
         Ok(Outcome::Changed)
     }
 }

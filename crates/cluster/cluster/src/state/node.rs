@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::Act;
 use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use crate::name::{NodeName, RoomName};
 use gemel_base::units::VolumeId;
 
 /// A node that holds data.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     /// Portal group of its iSCSI portals.
     pub portal_group_tag: u16,
@@ -24,6 +25,9 @@ pub struct Node {
     /// Its iSCSI portals; empty until reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub portals: Vec<NodePortal>,
+    /// Its NVMe/TCP portals.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nvme_portals: Vec<NodePortal>,
     /// The identity of its pool, once reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<ClusterUuid>,
@@ -113,10 +117,7 @@ impl ControlState {
         let Some(portal_group_tag) = free else {
             return Err(Rejection::LimitReached { what: "nodes", limit: MAX_NODES });
         };
-        let description = Description::default();
-        let node =
-            Node { portal_group_tag, description, is_in_maintenance: false, portals: Vec::new(), pool: None };
-        self.nodes.insert(name, node);
+        self.nodes.insert(name, Node { portal_group_tag, ..Node::default() });
         Ok(Outcome::Changed)
     }
 
@@ -177,14 +178,6 @@ impl ControlState {
         }
     }
 
-    /// The commands that revoke the same keys in a state that has no witness yet.
-    pub fn revocation_commands(&self) -> impl Iterator<Item = super::Command> {
-        self.void_keys.iter().flat_map(|key| {
-            let description = Description { key: key.clone(), ..Description::default() };
-            [super::Command::SetWitness { description }, super::Command::RemoveWitness {}]
-        })
-    }
-
     /// The key of a node, or of the witness. It is empty while unknown, and `None` if there is no such member.
     pub fn key_of(&self, node: Option<&NodeName>) -> Option<&KeyFingerprint> {
         let description = match node {
@@ -239,7 +232,7 @@ impl ControlState {
                 self.volumes().filter(|record| !record.is_deleted() || record.in_sync.contains(node))
             {
                 let is_mirrored = record.redundancy == super::volume::Redundancy::Mirrored;
-                if !record.in_sync.contains(node) || is_mirrored && !self.has_all_data(record) {
+                if !record.in_sync.contains(node) || is_mirrored && !self.allows(record, Act::ReadAll) {
                     return Err(Rejection::NodeInUse { node: other.clone(), volume: record.name.clone() });
                 } else if is_mirrored {
                     single.volume_by_id_mut(record.id)?.primary = node.clone();
@@ -289,8 +282,8 @@ impl ControlState {
         for record in self.volumes.values_mut().map(std::sync::Arc::make_mut) {
             record.home = record.home.take().filter(|home| home != name);
             record.unlinked(name);
+            record.former_replica.take_if(|(node, _)| node == name);
         }
-        self.work.former_replicas.retain(|_, (node, _)| node != name);
         // Its copies of deleted volumes are gone with it.
         let deleted: Vec<VolumeId> = self.tombstones.keys().copied().collect();
         for volume in deleted {

@@ -4,29 +4,20 @@
 //!
 //! Invariant: the LUNs of an NVMe volume are below [`NAMESPACES`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use gemel_message::message;
-use serde::{Deserialize, Serialize};
 
 use super::access::AllowedInitiator;
-use super::host::HostCommand;
 use super::portals::{self, MAX_PORTALS, NodePortal};
 use super::rejection::Category;
-use super::{Command, ControlState, Rejection};
+use super::{ControlState, Rejection};
 use crate::name::{InitiatorName, NodeName, VolumeName};
 use gemel_base::nqn;
 use gemel_base::units::VolumeId;
 
 /// The namespaces of a subsystem.
 pub const NAMESPACES: u16 = 4096;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Nvme {
-    pub(super) volumes: BTreeSet<VolumeId>,
-    portals: BTreeMap<NodeName, Vec<NodePortal>>,
-}
 
 impl ControlState {
     /// The volumes that an NVMe host has in several subsystems, each with that host and the owners of two of them.
@@ -38,7 +29,7 @@ impl ControlState {
             }
         }
         let is_shown = |id: &VolumeId| {
-            self.is_nvme(*id) && self.volume_by_id(*id).is_some_and(|record| !record.is_deleted())
+            self.volume_by_id(*id).is_some_and(|record| record.is_nvme && !record.is_deleted())
         };
         let mut duplicates = BTreeMap::new();
         for (host, own) in subsystems.into_iter().filter(|(_, targets)| targets.len() > 1) {
@@ -51,12 +42,10 @@ impl ControlState {
         }
         duplicates
     }
-}
 
-impl ControlState {
     /// Whether hosts use a volume over NVMe/TCP, and not over iSCSI.
     pub fn is_nvme(&self, volume: VolumeId) -> bool {
-        self.hosts.nvme.volumes.contains(&volume)
+        self.volume_by_id(volume).is_some_and(|record| record.is_nvme)
     }
 
     /// The name of the subsystem of a host or group.
@@ -82,29 +71,19 @@ impl ControlState {
 
     /// The portals that a node has published.
     pub fn nvme_portals(&self, node: &NodeName) -> &[NodePortal] {
-        self.hosts.nvme.portals.get(node).map_or(&[], Vec::as_slice)
-    }
-
-    /// The commands that restore the volumes' protocols, once the volumes exist.
-    pub fn protocol_commands(&self) -> impl Iterator<Item = Command> {
-        let volumes = self.live_volumes().filter(|record| self.is_nvme(record.id));
-        volumes.map(|record| {
-            Command::Hosts(HostCommand::SetProtocol { volume: record.name.clone(), is_nvme: true })
-        })
+        self.nodes.get(node).map_or(&[], |node| &node.nvme_portals)
     }
 }
 
 impl ControlState {
     pub(super) fn set_protocol(&mut self, volume: &VolumeName, is_nvme: bool) -> Result<(), Rejection> {
-        let id = self.volume(volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?.id;
-        let _ =
-            if is_nvme { self.hosts.nvme.volumes.insert(id) } else { self.hosts.nvme.volumes.remove(&id) };
+        self.volume_mut(volume)?.is_nvme = is_nvme;
         self.check_namespaces(volume)
     }
 
     /// Checks that each LUN of a volume can be a namespace, if it has to.
     pub(super) fn check_namespaces(&self, volume: &VolumeName) -> Result<(), Rejection> {
-        let Some(record) = self.volume(volume).filter(|record| self.is_nvme(record.id)) else {
+        let Some(record) = self.volume(volume).filter(|record| record.is_nvme) else {
             return Ok(());
         };
         let mut luns =
@@ -123,9 +102,7 @@ impl ControlState {
 
     pub(super) fn set_nvme_portals(&mut self, node: NodeName, own: Vec<NodePortal>) -> Result<(), Rejection> {
         portals::are_valid(&own).then_some(()).ok_or(Rejection::BadPortals { limit: MAX_PORTALS })?;
-        self.nodes.get(&node).ok_or_else(|| Rejection::NoSuchNode(node.clone()))?;
-        self.hosts.nvme.portals.insert(node, own);
-        self.hosts.nvme.portals.retain(|node, portals| !portals.is_empty() && self.nodes.contains_key(node));
+        self.nodes.get_mut(&node).ok_or(Rejection::NoSuchNode(node))?.nvme_portals = own;
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use super::rejection::Category;
 use super::retention::{self, RetentionSeconds};
 use super::schedule::{MAX_KEPT, MAX_SCHEDULES, SnapshotSchedule};
 use super::volume::VolumeRecord;
-use super::{Command, ControlState, Outcome, Rejection, is_zero};
+use super::{ControlState, Outcome, Rejection, is_zero};
 use crate::name::{PolicyName, RemoteName};
 use gemel_base::units::VolumeId;
 
@@ -243,7 +243,7 @@ impl ControlState {
         &'a self,
         record: &'a VolumeRecord,
     ) -> impl Iterator<Item = (&'a PolicyName, &'a Policy)> {
-        self.policies.iter().filter(|(_, policy)| policy.covers(record) && !self.is_replica(record.id))
+        self.policies.iter().filter(|(_, policy)| policy.covers(record) && !record.is_replica())
     }
 
     /// A volume's retention window: the longest of its own and those of its policies.
@@ -273,21 +273,6 @@ impl ControlState {
             let schedule = policy.rules.schedules.iter().find(|schedule| schedule.mark(name) == mark)?;
             Some((name.clone(), schedule.clone()))
         })
-    }
-
-    /// The commands that restore the policies.
-    pub fn policy_commands(&self) -> impl Iterator<Item = Command> {
-        let commands =
-            self.policies.clone().into_iter().flat_map(|(name, Policy { rules, volumes, labels })| {
-                [
-                    PolicyCommand::Set { name: name.clone(), rules },
-                    PolicyCommand::Attach { name, volumes, labels, is_on: true },
-                ]
-            });
-        let former = self.former_policies.clone().into_iter().map(|(volume, next)| {
-            PolicyCommand::ReplaceFormer { volume, expected: FormerPolicies::default(), next }
-        });
-        commands.chain(former).map(Command::Policies)
     }
 
     pub(super) fn change_policies(&mut self, command: PolicyCommand) -> Result<Outcome, Rejection> {
@@ -357,7 +342,6 @@ impl ControlState {
     }
 
     pub(super) fn detach_policies(&mut self, volume: VolumeId) {
-        self.former_policies.remove(&volume);
         for policy in self.policies.values_mut() {
             policy.volumes.remove(&volume);
         }

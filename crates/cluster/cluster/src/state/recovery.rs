@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 use super::clone::Origin;
 use super::detach::Detach;
 use super::legacy::Rule;
+use super::replication::ReplicationRole;
 use super::volume::{NewVolume, Redundancy, SectorSize, Transition, VolumeRecord, Watermark};
-use super::{Category, reason};
+use super::{Category, VolumeKind, reason};
 use super::{ClusterUuid, Command, ControlState, Outcome, Rejection};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::units::{Version, VolumeId};
@@ -162,17 +163,6 @@ impl ControlState {
         self.volumes.contains_key(&id) || self.tombstones.contains_key(&id)
     }
 
-    /// Prepares this state for a cluster that is restored from a backup. Its pools may have survived, and may hold any
-    /// of its volumes as well as later ones.
-    #[must_use]
-    pub fn restored(mut self) -> Self {
-        for record in self.volumes.values_mut().map(Arc::make_mut) {
-            record.recovery = Some(BTreeMap::new());
-        }
-        self.last_volume_id = self.last_volume_id.saturating_add(IDS_SKIPPED_BY_RESTORE);
-        self
-    }
-
     pub(super) fn reserve_volume_ids(&mut self, through: u32) -> Outcome {
         let before = std::mem::replace(&mut self.last_volume_id, through);
         self.last_volume_id = before.max(through);
@@ -190,9 +180,9 @@ impl ControlState {
         let mut is_changed = former != Some(pool);
         if is_changed && former.is_some() && !self.predates(Rule::MigrationOnNewPool) {
             // A resync brings the new pool only what the other node has copied.
-            for migration in self.work.migrations.values_mut() {
-                migration.positions.remove(&node);
-            }
+            self.change_volumes(VolumeKind::Migrated, |record| {
+                record.migration.as_mut().and_then(|migration| migration.positions.remove(&node));
+            });
         }
         is_changed |= self.reserve_volume_ids(last_volume_id) == Outcome::Changed;
         for (id, copy) in copies {
@@ -202,9 +192,9 @@ impl ControlState {
             };
             let Some(mut record) = self.volume_by_id(id).filter(is_wanted).cloned() else { continue };
             self.redo_changes(&mut record, &copy);
-            self.work.rollbacks.remove(&id);
+            record.rollback = None;
             // The copy that is chosen may have no link to the source any more.
-            self.work.migrations.remove(&id);
+            record.migration = None;
             self.forget_group_rollback(id);
             record.recovery.get_or_insert_default().insert(node.clone(), copy);
             if !self.nodes.keys().any(|node| record.awaits_report_of(node)) {
@@ -227,19 +217,18 @@ impl ControlState {
 
     /// Repeats the undeletion or the promotion that a newer label may stand for. Without that, the volume would be purged,
     /// or reset to a recovery point, with all that hosts have written since.
-    fn redo_changes(&mut self, record: &mut VolumeRecord, copy: &StoredCopy) {
+    fn redo_changes(&self, record: &mut VolumeRecord, copy: &StoredCopy) {
         if copy.revision <= record.revision || self.predates(Rule::RedoneChanges) {
             return;
         }
-        record.deleted_unix_ms = None;
+        record.deletion = None;
         if self.was_converted(record, copy) {
-            record.redundancy = Redundancy::Mirrored;
-            self.work.former_replicas.remove(&record.id);
+            (record.redundancy, record.former_replica) = (Redundancy::Mirrored, None);
         }
-        self.work.purged.remove(&record.id);
-        self.work.retained.remove(&record.id);
-        if copy.revision - record.revision >= PROMOTION_REVISIONS {
-            self.redo_promotion(record.id);
+        if copy.revision - record.revision >= PROMOTION_REVISIONS
+            && let Some(own) = record.replication.as_mut().filter(|replication| replication.is_read_only())
+        {
+            (own.role, own.revision) = (ReplicationRole::Promoted, self.applied_index);
         }
     }
 
@@ -384,8 +373,5 @@ impl VolumeRecord {
 
 /// What a promotion adds to a label's revision: more than all other changes between two backups do.
 pub(super) const PROMOTION_REVISIONS: u32 = 1 << 16;
-/// More volumes than a site creates after its last backup, so their WWIDs are never reused, even if their pools are
-/// lost.
-const IDS_SKIPPED_BY_RESTORE: u32 = 100_000;
 /// More epochs than an unreported copy can have seen, so that the copy counts as older when its node returns.
 const EPOCHS_SKIPPED_BY_FORCE: u32 = 1 << 20;

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::volume::{Redundancy, Transition, VolumeRecord};
 use super::{Category, Command, ControlState, Rejection};
-use crate::name::NodeName;
 use gemel_base::units::VolumeId;
 use gemel_message::message;
 
@@ -47,11 +46,6 @@ impl ControlState {
         self.volumes().filter(|other| self.root_of(other).id == root).collect()
     }
 
-    /// The former replicas that are not freed yet, each with its node and the epoch in which the volume became local.
-    pub fn former_replicas(&self) -> &BTreeMap<VolumeId, (NodeName, u32)> {
-        &self.work.former_replicas
-    }
-
     /// The most distant ancestor of a volume, or itself.
     pub(super) fn root_of<'a>(&'a self, record: &'a VolumeRecord) -> &'a VolumeRecord {
         let parent = |clone: &&VolumeRecord| self.volume_by_id(clone.origin.as_ref()?.volume);
@@ -69,8 +63,10 @@ impl ControlState {
                 Ok(!changed.is_empty())
             }
             RedundancyCommand::Freed { volume, epoch } => {
-                let is_meant = self.former_replicas().get(&volume).is_some_and(|(_, since)| *since == epoch);
-                Ok(is_meant && self.work.former_replicas.remove(&volume).is_some())
+                let freed = self.change_volume(volume, |record| {
+                    record.former_replica.take_if(|(_, since)| *since == epoch)
+                });
+                Ok(freed.flatten().is_some())
             }
         }
     }
@@ -91,12 +87,9 @@ impl ControlState {
         for record in &family {
             let volume = &record.name;
             record.check_epoch(epochs.get(&record.id).copied().unwrap_or(u32::MAX))?;
-            self.check_no_group_rollback(record.id, volume)?;
-            if record.import.is_some() {
-                return Err(Rejection::OtherImport(volume.clone()));
-            }
+            self.check_act(record, super::Act::Remirror)?;
             // Two nodes could copy different states of the source, and nothing would compare them.
-            let migration = self.work.migrations.get(&record.id);
+            let migration = record.migration.as_ref();
             if wanted == Redundancy::Mirrored
                 && migration.is_some_and(|migration| migration.is_active() && migration.accepts_changes)
             {
@@ -106,7 +99,7 @@ impl ControlState {
                 let split = message!("mirror-family-split", volume, other = first.name, node = first.primary);
                 return Err(Category::Conflict.because(split));
             }
-            if let Some((node, _)) = self.former_replicas().get(&record.id) {
+            if let Some((node, _)) = &record.former_replica {
                 return Err(Category::Conflict.because(message!(
                     "mirror-former-copy-not-freed",
                     volume,
@@ -128,8 +121,8 @@ impl ControlState {
         record.revision = record.revision.saturating_add(CONVERSION_REVISIONS);
         if let Some(other) = other.filter(|_| redundancy == Redundancy::Local) {
             record.unlinked(&other);
-            self.work.migrations.get_mut(&id).and_then(|migration| migration.positions.remove(&other));
-            self.work.former_replicas.insert(id, (other, epoch));
+            record.migration.as_mut().and_then(|migration| migration.positions.remove(&other));
+            record.former_replica = Some((other, epoch));
         }
         Ok(())
     }

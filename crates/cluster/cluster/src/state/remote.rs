@@ -69,7 +69,7 @@ pub struct RemoteInvitation {
 pub(super) struct Remotes {
     pub(super) identity: Option<Secret>,
     known: BTreeMap<RemoteName, Remote>,
-    invitations: Vec<RemoteInvitation>,
+    pub(super) invitations: Vec<RemoteInvitation>,
     /// The generation of the certificate authority when the key was made.
     #[serde(default, skip_serializing_if = "super::is_zero")]
     pub(super) identity_generation: u32,
@@ -173,9 +173,8 @@ impl ControlState {
         let found = self.remote_invitations(now_unix_ms).find(|invitation| invitation.secret == *secret);
         let invitation = found.ok_or(Rejection::BadRemoteToken)?.clone();
         // The caller chooses `name`, so it must not inherit the replicas of another remote by it.
-        let is_free = |name: &RemoteName| {
-            self.remote(name).is_err() && self.replications.values().all(|known| known.remote != *name)
-        };
+        let is_free =
+            |name: &RemoteName| self.remote(name).is_err() && self.replications_with(name).next().is_none();
         let stem: String = name.as_str().chars().take(56).collect();
         let numbered = (2..).filter_map(|number| format!("{stem}-{number}").parse().ok());
         let free = || std::iter::once(name.clone()).chain(numbered).find(is_free);
@@ -218,10 +217,9 @@ impl ControlState {
 
     /// A removed remote's catalogue stays with its replicas, whose promotion needs it.
     pub(super) fn drop_unused_catalogs(&mut self) {
-        let (known, replications) = (&self.remotes.known, &self.replications);
-        self.catalogs.retain(|name, _| {
-            known.contains_key(name) || replications.values().any(|replication| replication.remote == *name)
-        });
+        let mut catalogs = std::mem::take(&mut self.catalogs);
+        catalogs.retain(|name, _| self.remote(name).is_ok() || self.replications_with(name).next().is_some());
+        self.catalogs = catalogs;
     }
 }
 

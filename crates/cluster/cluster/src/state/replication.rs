@@ -14,7 +14,7 @@ use super::remote::{Remote, RemoteInvitation};
 use super::secret::Secret;
 use super::user::KeyDigest;
 use super::volume::{MAX_VOLUMES, NewVolume, Redundancy, SectorSize, VolumeRecord, Watermark};
-use super::{ClusterUuid, ControlState, Outcome, Rejection};
+use super::{ClusterUuid, ControlState, Outcome, Rejection, VolumeKind};
 use crate::name::{NodeName, RemoteName, VolumeName};
 use gemel_base::units::VolumeId;
 
@@ -221,21 +221,26 @@ impl Replication {
     }
 }
 
+impl VolumeRecord {
+    /// Whether it is a replica that has not been promoted.
+    pub fn is_replica(&self) -> bool {
+        self.replication.as_ref().is_some_and(Replication::is_read_only)
+    }
+}
+
 impl ControlState {
     /// The volumes that are replicated at one cut with `own` and are not deleted, by number.
     pub fn replication_group<'a>(
         &'a self,
         own: &'a Replication,
     ) -> std::vec::IntoIter<(&'a VolumeRecord, &'a Replication)> {
-        let members = self.replications.iter().filter(|(_, other)| own.is_in_group_with(other));
-        let members = members.filter_map(|(id, other)| Some((self.volume_by_id(*id)?, other)));
         // Collected here, so that callers that are built without optimization do not run the scan.
-        Vec::from_iter(members.filter(|(record, _)| !record.is_deleted())).into_iter()
+        Vec::from_iter(self.replications().filter(|(_, other)| own.is_in_group_with(other))).into_iter()
     }
 
     /// A volume's replication record.
     pub fn replication(&self, volume: VolumeId) -> Option<&Replication> {
-        self.replications.get(&volume)
+        self.volume_by_id(volume)?.replication.as_ref()
     }
 
     /// The replicated volumes that are not deleted, by number.
@@ -245,7 +250,15 @@ impl ControlState {
 
     /// Like [`Self::replications`], including deleted volumes that are still kept.
     pub fn all_replications(&self) -> impl Iterator<Item = (&VolumeRecord, &Replication)> {
-        self.replications.iter().filter_map(|(id, replication)| Some((self.volume_by_id(*id)?, replication)))
+        self.volumes_of(VolumeKind::Replicated)
+            .filter_map(|record| Some((record, record.replication.as_ref()?)))
+    }
+
+    /// The replications to and from a remote, with those of deleted volumes.
+    pub(super) fn replications_with(&self, remote: &RemoteName) -> impl Iterator<Item = &Replication> {
+        self.all_replications()
+            .map(|(_, replication)| replication)
+            .filter(move |replication| replication.remote == *remote)
     }
 
     /// Whether a volume is a replica that has not been promoted.
@@ -277,13 +290,6 @@ impl ControlState {
         }
     }
 
-    /// Makes a replica writable because its label shows a promotion that this state lacks.
-    pub(super) fn redo_promotion(&mut self, id: VolumeId) {
-        if let Some(own) = self.replications.get_mut(&id).filter(|replication| replication.is_read_only()) {
-            (own.role, own.revision) = (ReplicationRole::Promoted, self.applied_index);
-        }
-    }
-
     fn create_replica(&mut self, new: NewVolume, replication: Replication) -> Result<Outcome, Rejection> {
         self.remote(&replication.remote)?;
         if self.volumes().any(|record| record.name == new.name) {
@@ -292,7 +298,7 @@ impl ControlState {
         if self.volumes.len() >= MAX_VOLUMES {
             return Err(Rejection::LimitReached { what: "volumes", limit: MAX_VOLUMES });
         }
-        let of_remote = || self.replications.values().filter(|known| known.remote == replication.remote);
+        let of_remote = || self.replications_with(&replication.remote);
         let current = of_remote().filter(|known| !self.catalog_entry(known).is_some_and(Entry::is_deleted));
         for (count, limit) in [(current.count(), MAX_REPLICAS), (of_remote().count(), 2 * MAX_REPLICAS)] {
             if count >= limit {
@@ -302,7 +308,7 @@ impl ControlState {
         let outcome = self.create_volume(new)?;
         self.set_departure(&replication, None);
         let replication = Replication { revision: self.applied_index, ..replication };
-        self.replications.insert(VolumeId(self.last_volume_id), replication);
+        self.volume_by_id_mut(VolumeId(self.last_volume_id))?.replication = Some(replication);
         Ok(outcome)
     }
 
@@ -319,7 +325,7 @@ impl ControlState {
         for (id, (_, new)) in changes {
             self.note_role(id, new.as_ref());
             if new.as_ref().is_some_and(Replication::is_read_only) {
-                self.formatting.remove(&id);
+                self.volume_by_id_mut(id)?.is_formatting = false;
             }
             if self.is_replica(id) && new.as_ref().is_some_and(|new| new.role == ReplicationRole::Promoted) {
                 self.raise_revision(id, PROMOTION_REVISIONS);
@@ -327,8 +333,11 @@ impl ControlState {
             if let Some(new) = new {
                 self.set_departure(&new, None);
                 self.move_entry(id, &new);
-                self.replications.insert(id, Replication { revision: self.applied_index, ..new });
-            } else if let Some(old) = self.replications.remove(&id).filter(|old| old.source().is_some()) {
+                let new = Replication { revision: self.applied_index, ..new };
+                self.volume_by_id_mut(id)?.replication = Some(new);
+            } else if let Some(old) =
+                self.volume_by_id_mut(id)?.replication.take().filter(|old| old.source().is_some())
+            {
                 self.set_departure(&old, Some(Departure::Stopped));
             }
         }

@@ -17,8 +17,7 @@ impl ControlState {
         check(seconds)?;
         let record = self.volume_mut(volume)?;
         let before = std::mem::replace(&mut record.retention_seconds, seconds);
-        let id = record.id;
-        let has_ended_former = seconds.is_none() && self.end_former_window(id);
+        let has_ended_former = seconds.is_none() && record.former_policies.window.take().is_some();
         Ok(Outcome::of(before != seconds || has_ended_former))
     }
 }

@@ -17,7 +17,7 @@ use super::legacy::Rule;
 use super::naming::is_label;
 use super::rejection::Category;
 use super::volume::{MAX_VOLUMES, VolumeRecord};
-use super::{Command, ControlState, Outcome, Rejection, is_zero};
+use super::{ControlState, Outcome, Rejection, is_zero};
 use crate::name::{TokenName, UserName, VolumeName};
 use gemel_base::units::VolumeId;
 
@@ -27,18 +27,12 @@ use gemel_base::units::VolumeId;
 pub(super) struct Scopes {
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) tokens: BTreeMap<UserName, BTreeMap<TokenName, Scope>>,
-    /// The label of the scope that has created a host or group.
-    #[serde(skip_serializing_if = "is_zero")]
-    owners: BTreeMap<AllowedInitiator, String>,
     /// By a random number.
     #[serde(skip_serializing_if = "is_zero")]
-    claims: BTreeMap<u64, Claim>,
+    pub(super) claims: BTreeMap<u64, Claim>,
     /// By label, so that a limit outlasts the replacement of a token.
     #[serde(skip_serializing_if = "is_zero")]
     volume_limits: BTreeMap<String, u32>,
-    /// The hosts of scopes whose CHAP credentials were last set from outside their scope.
-    #[serde(skip_serializing_if = "is_zero")]
-    foreign_chap: BTreeSet<AllowedInitiator>,
 }
 
 /// The volumes that a token may use.
@@ -154,19 +148,19 @@ impl ControlState {
 
     /// The label of the scope that has created a host or group.
     pub fn owner_of(&self, entry: &AllowedInitiator) -> Option<&String> {
-        self.scopes.owners.get(entry)
+        self.host_records.get(entry)?.scope.as_ref()
     }
 
     /// Whether the CHAP credentials of a scope's host were last set from outside the scope.
     pub fn has_foreign_chap(&self, entry: &AllowedInitiator) -> bool {
-        self.scopes.foreign_chap.contains(entry)
+        self.host_records.get(entry).is_some_and(|record| record.has_foreign_chap)
     }
 
     /// Whether a volume is in a scope. The export of a snapshot belongs to its volume's scope. A replica belongs to none.
     pub fn is_in_scope(&self, scope: &Scope, record: &VolumeRecord) -> bool {
         let origin = record.origin.as_ref().filter(|_| record.is_snapshot_export);
         let record = origin.and_then(|origin| self.volume_by_id(origin.volume)).unwrap_or(record);
-        scope.contains(record) && !self.is_replica(record.id)
+        scope.contains(record) && !record.is_replica()
     }
 
     /// The limit that an administrator has set for the number of a scope's volumes.
@@ -202,29 +196,11 @@ impl ControlState {
         Err(Category::Conflict.because(message!("scope-volume-limit-reached", scope = scope.label(), limit)))
     }
 
-    /// Whether `entry` names a host or group that exists.
-    pub fn has_entry(&self, entry: &AllowedInitiator) -> bool {
-        match entry {
-            AllowedInitiator::Host(host) => self.host(host).is_some(),
-            AllowedInitiator::Group(group) => self.host_group(group).is_some(),
-            AllowedInitiator::Everyone | AllowedInitiator::Named(_) => false,
-        }
-    }
-
-    /// The commands that restore the owners of hosts and groups, before these are restored.
-    pub fn owner_commands(&self) -> impl Iterator<Item = Command> {
-        self.scopes
-            .owners
-            .clone()
-            .into_iter()
-            .map(|(entry, label)| Command::Scopes(ScopeCommand::Own { entry, label }))
-    }
-
     /// The sum of the sizes in a scope, with its claims.
     pub fn scope_bytes(&self, scope: &Scope) -> u64 {
-        let own = self.volumes_in_use().filter(|record| {
-            scope.contains(record) && !self.is_replica(record.id) && self.counts_by_size(record)
-        });
+        let own = self
+            .volumes_in_use()
+            .filter(|record| scope.contains(record) && !record.is_replica() && self.counts_by_size(record));
         let (deleted, live): (Vec<_>, Vec<_>) = own.partition(|record| record.is_deleted());
         let mut sizes: BTreeMap<_, _> = live.iter().map(|record| (&record.name, record.size_bytes)).collect();
         for claim in self.scopes.claims.values().filter(|claim| claim.scope.label() == scope.label()) {
@@ -245,7 +221,7 @@ impl ControlState {
     ) -> u64 {
         let (mut paid, mut extra_bytes) = (BTreeMap::from_iter(heir), 0);
         let own = Vec::from_iter(
-            self.volumes_in_use().filter(|record| scope.contains(record) && !self.is_replica(record.id)),
+            self.volumes_in_use().filter(|record| scope.contains(record) && !record.is_replica()),
         );
         // A clone has a higher number than its origin.
         for record in own.into_iter().rev() {
@@ -265,23 +241,6 @@ impl ControlState {
             }
         }
         extra_bytes
-    }
-
-    /// The commands that restore the scopes.
-    pub fn scope_commands(&self) -> impl Iterator<Item = Command> {
-        let Scopes { tokens, volume_limits, foreign_chap, .. } = self.scopes.clone();
-        let tokens = tokens.into_iter().flat_map(|(user, tokens)| {
-            tokens.into_iter().map(move |(name, scope)| ScopeCommand::Restrict {
-                user: user.clone(),
-                name,
-                scope,
-            })
-        });
-        let limits = volume_limits
-            .into_iter()
-            .map(|(label, limit)| ScopeCommand::LimitVolumes { label, limit: Some(limit) });
-        let marks = foreign_chap.into_iter().map(|entry| ScopeCommand::MarkChap { entry, is_foreign: true });
-        tokens.chain(limits).chain(marks).map(Command::Scopes)
     }
 
     /// Refuses if a volume with a number above `last_id` exceeds the limit that was set for its scope.
@@ -316,7 +275,9 @@ impl ControlState {
                 if self.has_entry(&entry) && self.owner_of(&entry) != Some(&label) {
                     return Err(Category::Exists.because(message!("token-host-taken", host = entry)));
                 }
-                self.scopes.owners.insert(entry, label);
+                if matches!(entry, AllowedInitiator::Host(_) | AllowedInitiator::Group(_)) {
+                    self.host_record_mut(entry).scope = Some(label);
+                }
             }
             ScopeCommand::Claim { id, claim, snapshot_bytes } => {
                 let mut next = self.clone();
@@ -333,11 +294,14 @@ impl ControlState {
                 *self = next;
             }
             ScopeCommand::LimitVolumes { label, limit } => return self.limit_volumes(label, limit),
+            ScopeCommand::MarkChap { entry, .. } if self.owner_of(&entry).is_none() => {
+                return Ok(Outcome::Unchanged);
+            }
             ScopeCommand::MarkChap { entry, is_foreign } => {
-                return Ok(Outcome::of(match is_foreign && self.owner_of(&entry).is_some() {
-                    true => self.scopes.foreign_chap.insert(entry),
-                    false => self.scopes.foreign_chap.remove(&entry),
-                }));
+                return Ok(Outcome::of_setting(
+                    &mut self.host_record_mut(entry).has_foreign_chap,
+                    is_foreign,
+                ));
             }
             ScopeCommand::Release { id } => return Ok(Outcome::of(self.scopes.claims.remove(&id).is_some())),
         }
@@ -370,11 +334,8 @@ impl ControlState {
         }
     }
 
-    /// Forgets the tokens, hosts and groups that no longer exist.
+    /// Forgets the tokens that no longer exist.
     pub(super) fn prune_scopes(&mut self) {
-        let owners = std::mem::take(&mut self.scopes.owners);
-        self.scopes.owners = owners.into_iter().filter(|(entry, _)| self.has_entry(entry)).collect();
-        self.scopes.foreign_chap.retain(|entry| self.scopes.owners.contains_key(entry));
         let users = &self.users;
         self.scopes.tokens.retain(|user, scopes| {
             scopes.retain(|name, _| users.get(user).is_some_and(|user| user.tokens.contains_key(name)));

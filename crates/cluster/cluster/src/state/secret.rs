@@ -202,12 +202,21 @@ impl ControlState {
 
     pub(super) fn change_secrets(&mut self, mut change: impl FnMut(SecretWithContext<'_>)) {
         let chap = self.chap.iter_mut().flat_map(|(initiator, chap)| chap.secrets_of(initiator));
-        let shared = self.hosts.chap.iter_mut().flat_map(|(owner, chap)| chap.secrets_of(owner));
-        let former = self.hosts.former_chap.values_mut().flat_map(|change| &mut change.credentials);
-        chap.chain(shared)
+        let with_chap = self.host_records.iter_mut().filter(|(_, host)| host.chap.is_some());
+        let shared = with_chap.filter_map(|(owner, host)| {
+            Some(std::sync::Arc::make_mut(host).chap.as_mut()?.secrets_of(owner))
+        });
+        let former = self.former_chap.values_mut().flat_map(|change| &mut change.credentials);
+        chap.chain(shared.flatten())
             .chain(former.flat_map(|(owner, chap)| chap.secrets_of(owner)))
-            .chain(self.work.migrations.values_mut().flat_map(|migration| migration.settings.secrets_mut()))
             .for_each(&mut change);
+        self.change_volumes(super::VolumeKind::Migrated, |record| {
+            record
+                .migration
+                .iter_mut()
+                .flat_map(|migration| migration.settings.secrets_mut())
+                .for_each(&mut change);
+        });
         for (name, target) in &mut self.alerts {
             let Ok(()) = target.change_secrets(name, |placed| {
                 change(placed);

@@ -18,3 +18,20 @@ pub(super) fn deserialize<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>, D
     let records = BTreeMap::<K, V>::deserialize(deserializer)?;
     Ok(records.into_iter().map(|(key, record)| (key, Arc::new(record))).collect())
 }
+
+pub(super) mod optional {
+    use super::*;
+
+    pub(in crate::state) fn serialize<V: Serialize, S: Serializer>(
+        record: &Option<Arc<V>>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        record.as_deref().serialize(serializer)
+    }
+
+    pub(in crate::state) fn deserialize<'de, V: Deserialize<'de>, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Arc<V>>, D::Error> {
+        Ok(Option::deserialize(deserializer)?.map(Arc::new))
+    }
+}

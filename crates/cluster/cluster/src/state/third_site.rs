@@ -16,8 +16,7 @@ use gemel_base::units::VolumeId;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct ThirdSite {
-    switches: BTreeMap<String, Switch>,
-    pub(super) histories: BTreeMap<VolumeId, RoleHistory>,
+    pub(super) switches: BTreeMap<String, Switch>,
     objectives: BTreeMap<RemoteName, u64>,
     rehearsals: BTreeMap<String, RehearsalRecord>,
 }
@@ -181,6 +180,16 @@ impl Switch {
     }
 }
 
+impl VolumeRecord {
+    /// Its quota, or zero. A replica is bound by its remote's quota instead.
+    pub fn quota_in_effect(&self) -> u64 {
+        match self.limits.quota_bytes {
+            quota if quota == 0 || self.is_replica() => 0,
+            quota => quota.saturating_add(self.role_history.allowance_bytes),
+        }
+    }
+}
+
 impl ControlState {
     /// The switches that run and the last that have ended, by label.
     pub fn switches(&self) -> &BTreeMap<String, Switch> {
@@ -208,7 +217,7 @@ impl ControlState {
 
     /// What a volume's earlier roles have left.
     pub fn role_history(&self, volume: VolumeId) -> RoleHistory {
-        self.work.third_site.histories.get(&volume).cloned().unwrap_or_default()
+        self.volume_by_id(volume).map(|record| record.role_history.clone()).unwrap_or_default()
     }
 
     /// Whether this cluster has issued the token with which a remote was paired.
@@ -228,29 +237,9 @@ impl ControlState {
         own.objective_seconds.min(limit.filter(|_| own.is_read_only()).unwrap_or(u64::MAX))
     }
 
-    /// A volume's quota, or zero. A replica is bound by its remote's quota instead.
-    pub fn quota_in_effect(&self, record: &VolumeRecord) -> u64 {
-        match record.limits.quota_bytes {
-            quota if quota == 0 || self.is_replica(record.id) => 0,
-            quota => quota.saturating_add(self.role_history(record.id).allowance_bytes),
-        }
-    }
-
     /// The records of rehearsals, by label.
     pub fn rehearsals(&self) -> &BTreeMap<String, RehearsalRecord> {
         &self.work.third_site.rehearsals
-    }
-
-    /// The commands that restore these records. A switch is not restored, because its consent may be outdated.
-    pub fn third_site_commands(&self) -> impl Iterator<Item = Command> {
-        let ThirdSite { histories, objectives, rehearsals, .. } = self.work.third_site.clone();
-        let histories = histories.into_iter().map(|(id, history)| ThirdSiteCommand::History(id, history));
-        let objectives = objectives
-            .into_iter()
-            .map(|(remote, objective)| ThirdSiteCommand::Objective(remote, Some(objective)));
-        let rehearsals =
-            rehearsals.into_iter().map(|(label, rehearsal)| ThirdSiteCommand::Rehearsal(label, rehearsal));
-        histories.chain(objectives).chain(rehearsals).map(Command::from)
     }
 
     pub(super) fn change_third_site(&mut self, command: ThirdSiteCommand) -> Result<Outcome, Rejection> {
@@ -344,10 +333,9 @@ impl ControlState {
     }
 
     fn set_history(&mut self, volume: VolumeId, own: RoleHistory) {
-        match is_zero(&own) || self.replication(volume).is_none() {
-            true => self.work.third_site.histories.remove(&volume),
-            false => self.work.third_site.histories.insert(volume, own),
-        };
+        self.change_volume(volume, |record| {
+            record.role_history = record.replication.as_ref().map(|_| own).unwrap_or_default();
+        });
     }
 }
 

@@ -11,19 +11,24 @@ use serde::{Deserialize, Serialize};
 
 use super::access::AllowedInitiator;
 use super::clone::Origin;
+use super::deletion::Deletion;
 pub use super::deletion::Tombstone;
 use super::detach::Detach;
+use super::former_policy::FormerPolicies;
 use super::import::Import;
 use super::legacy::Rule;
 use super::limits::VolumeLimits;
+use super::migration::Migration;
 use super::node::Node;
 use super::reason::FORCED_PRIMARY;
 use super::recovery::StoredCopy;
+use super::replication::Replication;
 use super::retention::{self, RetentionSeconds};
 use super::schedule::SnapshotSchedules;
 pub use super::sector::SectorSize;
+use super::third_site::RoleHistory;
 use super::tier::Tier;
-use super::{Category, ClusterUuid, ControlState, Outcome, Rejection, is_zero};
+use super::{Category, ClusterUuid, ControlState, Outcome, Rejection, VolumeKind, is_zero};
 use crate::mutant::{self, Mutant};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
@@ -123,12 +128,46 @@ pub struct VolumeRecord {
     /// For a clone that is being made independent: the progress.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub detach: Option<Detach>,
-    /// When it was deleted, if it is only kept so that this can be undone.
+    /// Set if it is deleted, and only kept for a while.
     #[serde(default, skip_serializing_if = "is_zero")]
-    pub deleted_unix_ms: Option<u64>,
+    pub deletion: Option<Deletion>,
+    /// Set if its Kubernetes claim is deleted. The API shows it as the value of [`super::deletion::RETIRED_LABEL`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub retirement: Option<String>,
     /// Whether it has ever been shrunk. Only then may data beyond its end be freed unasked.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub was_shrunk: bool,
+    /// Whether new data is compressed. `None` if the volume has no compressed blocks.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub compress: Option<bool>,
+    /// Whether hosts use it over NVMe/TCP, and not over iSCSI.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub is_nvme: bool,
+    /// Whether it was blank when a host began to format it, and nothing else can have written since.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub is_formatting: bool,
+    /// Its part in replication.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub replication: Option<Replication>,
+    /// What its earlier roles in replication have left.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub role_history: RoleHistory,
+    /// What it keeps of the policies that it has lost.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub former_policies: FormerPolicies,
+    /// The IDs of snapshots that are deleted but not dropped yet. Unlike a version, an ID does not recur in a volume that is
+    /// restored empty.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub deleted_snapshots: BTreeSet<u64>,
+    /// The marker and the cursor of its last long rollback, which may have ended. Discarding acknowledged writes clears it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub rollback: Option<(Watermark, u64)>,
+    /// Its migration, which may have ended.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub migration: Option<Migration>,
+    /// The node that has yet to free its replica, and the epoch in which the volume became local.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub former_replica: Option<(NodeName, u32)>,
 }
 
 /// A version that is known to be acknowledged, together with all earlier ones.
@@ -242,7 +281,6 @@ impl ControlState {
         }
         self.choose_target(&mut record);
         let id = record.id;
-        self.compression.volumes.extend(self.compression.is_default.then_some((id, true)));
         self.volumes.insert(id, Arc::new(record));
         Outcome::VolumeCreated { id }
     }
@@ -302,8 +340,19 @@ impl ControlState {
             read_only: BTreeSet::new(),
             is_snapshot_export: false,
             detach: None,
-            deleted_unix_ms: None,
+            deletion: None,
+            retirement: None,
             was_shrunk: false,
+            compress: self.compresses_new_volumes.then_some(true),
+            is_nvme: false,
+            is_formatting: false,
+            replication: None,
+            role_history: RoleHistory::default(),
+            former_policies: FormerPolicies::default(),
+            deleted_snapshots: BTreeSet::new(),
+            rollback: None,
+            migration: None,
+            former_replica: None,
         })
     }
 
@@ -410,7 +459,7 @@ impl ControlState {
         record.watermark = record.watermark.min(kept_through);
         record.proposer_life = incarnation;
         record.reason = FORCED_PRIMARY.to_owned();
-        self.work.rollbacks.remove(&id);
+        record.rollback = None;
         self.repeat_group_rollback(id);
         Ok(Outcome::EpochBegun { epoch })
     }
@@ -456,6 +505,33 @@ impl ControlState {
         let revision = current + 1;
         record.reservations = SavedReservations { revision, registration_count, encoded };
         Ok(Outcome::ReservationsSaved { revision })
+    }
+
+    /// Changes the volume with this number, if there is one.
+    pub(super) fn change_volume<T>(
+        &mut self,
+        id: VolumeId,
+        change: impl FnOnce(&mut VolumeRecord) -> T,
+    ) -> Option<T> {
+        self.volume_by_id_mut(id).ok().map(change)
+    }
+
+    /// Changes each volume of a kind.
+    pub(super) fn change_volumes(&mut self, kind: VolumeKind, mut change: impl FnMut(&mut VolumeRecord)) {
+        for id in Vec::from_iter(self.volumes_of(kind).map(|record| record.id)) {
+            self.change_volume(id, &mut change);
+        }
+    }
+
+    pub(super) fn save_rollback(
+        &mut self,
+        volume: VolumeId,
+        expected_epoch: u32,
+        position: (Watermark, u64),
+    ) -> Result<Outcome, Rejection> {
+        let record = self.volume_by_id_mut(volume)?;
+        record.check_epoch(expected_epoch)?;
+        Ok(Outcome::of_setting(&mut record.rollback, Some(position)))
     }
 
     pub(super) fn volume_mut(&mut self, name: &VolumeName) -> Result<&mut VolumeRecord, Rejection> {

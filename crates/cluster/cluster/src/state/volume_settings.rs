@@ -2,7 +2,7 @@
 //!
 //! Access rules, replication and policies are not among them: they name hosts and remotes that only the lost records knew.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,6 @@ use super::tier::Tier;
 use super::volume::VolumeRecord;
 use super::{Command, ControlState, is_zero};
 use crate::name::{NodeName, VolumeName};
-use gemel_base::units::VolumeId;
 
 /// A volume's settings. The default is those of a new volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,17 +42,17 @@ pub struct VolumeSettings {
 
 impl VolumeSettings {
     /// The settings of a volume. If they exceed 2800 bytes, the description is left out, and then the longest labels.
-    pub fn of(state: &ControlState, record: &VolumeRecord) -> Self {
+    pub fn of(record: &VolumeRecord) -> Self {
         let mut settings = Self {
-            compress: state.compressed_volumes().get(&record.id).copied(),
-            is_nvme: state.is_nvme(record.id),
+            compress: record.compress,
+            is_nvme: record.is_nvme,
             limits: record.limits,
             tier: record.tier,
             home: record.home.clone(),
             retention_seconds: record.retention_seconds,
             schedules: record.snapshot_schedules.iter().collect(),
             description: record.description.clone(),
-            labels: record.labels.clone(),
+            labels: record.shown_labels(),
         };
         while serde_json::to_vec(&settings).is_ok_and(|bytes| bytes.len() > MAX_BYTES) {
             if std::mem::take(&mut settings.description).is_empty() {
@@ -90,16 +89,6 @@ impl VolumeSettings {
         ];
         let schedule = |schedule| ScheduleChange::Set(schedule).command(volume());
         commands.into_iter().flatten().chain(schedules.into_iter().map(schedule)).collect()
-    }
-
-    /// The volumes whose settings differ between two states, although their records may be equal.
-    pub fn changed_between(before: &ControlState, after: &ControlState) -> BTreeSet<VolumeId> {
-        let protocols = before.hosts.nvme.volumes.symmetric_difference(&after.hosts.nvme.volumes);
-        let compressed = after
-            .compressed_volumes()
-            .iter()
-            .filter(|(id, is_on)| before.compressed_volumes().get(id) != Some(is_on));
-        protocols.chain(compressed.map(|(id, _)| id)).copied().collect()
     }
 }
 

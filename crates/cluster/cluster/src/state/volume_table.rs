@@ -33,19 +33,32 @@ pub enum VolumeKind {
     Clone,
     /// Its record is being recovered from the pools.
     InRecovery,
+    /// It may have compressed blocks.
+    Compressed,
+    Nvme,
+    /// It has a part in replication.
+    Replicated,
+    /// It has a migration, which may have ended.
+    Migrated,
+    /// It has an import.
+    Imported,
+    /// It has a former replica.
+    Unmirrored,
+    /// It keeps something of a former policy.
+    FormerlyProtected,
 }
 
 impl ControlState {
     /// The volumes of a kind, by number.
     pub fn volumes_of(&self, kind: VolumeKind) -> impl DoubleEndedIterator<Item = &VolumeRecord> {
-        self.volumes.chunks.values().flat_map(move |chunk| {
-            let ids = chunk.index().kinds[kind as usize].iter();
-            ids.map(|id| &*chunk.records[id])
-        })
+        self.volumes
+            .chunks
+            .values()
+            .flat_map(move |chunk| &chunk.index().kinds[kind as usize])
+            .map(Arc::as_ref)
     }
 
-    /// The volumes whose record or replication differs in `before`, or that only one of the states has. Without `before`, all
-    /// volumes.
+    /// The volumes whose record differs in `before`, or that only one of the states has. Without `before`, all volumes.
     pub fn changed_volumes(&self, before: Option<&Self>) -> BTreeSet<VolumeId> {
         let Some(before) = before else { return self.volumes.keys().copied().collect() };
         let mut changed = BTreeSet::new();
@@ -57,11 +70,6 @@ impl ControlState {
                     changed.extend(records.map(|(id, _)| id));
                 }
             }
-            let replications = one
-                .replications
-                .iter()
-                .filter(|(id, replication)| other.replications.get(id) != Some(replication));
-            changed.extend(replications.map(|(id, _)| id));
             changed.extend(one.closed_volumes().flatten().filter(|id| !other.is_closed_by_switch(**id)));
         }
         changed
@@ -156,7 +164,7 @@ struct Chunk {
 struct Index {
     /// The hashes of the names and target suffixes.
     names: Vec<(Crc32, VolumeId)>,
-    kinds: [Vec<VolumeId>; 4],
+    kinds: [Vec<Arc<VolumeRecord>>; VolumeKind::FormerlyProtected as usize + 1],
 }
 
 impl Chunk {
@@ -181,9 +189,16 @@ impl Chunk {
                     (VolumeKind::Local, record.redundancy == Redundancy::Local),
                     (VolumeKind::Clone, record.origin.is_some()),
                     (VolumeKind::InRecovery, record.recovery.is_some()),
+                    (VolumeKind::Compressed, record.compress.is_some()),
+                    (VolumeKind::Nvme, record.is_nvme),
+                    (VolumeKind::Replicated, record.replication.is_some()),
+                    (VolumeKind::Migrated, record.migration.is_some()),
+                    (VolumeKind::Imported, record.import.is_some()),
+                    (VolumeKind::Unmirrored, record.former_replica.is_some()),
+                    (VolumeKind::FormerlyProtected, record.former_policies.window.is_some()),
                 ];
                 for (kind, _) in kinds.into_iter().filter(|(_, is_so)| *is_so) {
-                    index.kinds[kind as usize].push(*id);
+                    index.kinds[kind as usize].push(record.clone());
                 }
             }
             index

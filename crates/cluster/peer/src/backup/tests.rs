@@ -5,7 +5,9 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::access::ChapCredentials;
 use gemel_cluster::state::format::NEWEST_FORMAT;
+use gemel_cluster::state::node::KeyFingerprint;
 use gemel_cluster::state::secret::Secret;
+use gemel_cluster::state::tier::Tier;
 use gemel_cluster::state::volume::{Redundancy, SectorSize};
 
 const HOST: &str = "iqn.2026-01.org:host";
@@ -143,7 +145,10 @@ fn a_restore_keeps_luns_policies_scopes_and_deferred_deletions() {
         let luns = Vec::from_iter(state.shared_target(&group).unwrap().luns());
         let scopes =
             (Vec::from_iter(state.scopes().cloned()), state.owner_of(&"host:h".parse().unwrap()).cloned());
-        let deferred = (state.is_purge_deferred(VolumeId(2)), state.deleted_snapshots(VolumeId(1)));
+        let deferred = (
+            state.volume_by_id(VolumeId(2)).unwrap().is_purge_deferred(),
+            state.deleted_snapshots(VolumeId(1)),
+        );
         (luns, scopes, deferred, state.policies().clone(), state.is_rebalancing())
     };
     for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
@@ -172,13 +177,16 @@ fn a_restore_keeps_holds_former_policies_and_the_settings_of_scopes() {
     };
     for backup in [Backup::decode(&new.encode().unwrap()).unwrap(), stored] {
         let after = backup.state().unwrap();
-        assert!(after.is_held(VolumeId(2)) && after.has_foreign_chap(&"host:h".parse().unwrap()));
-        assert_eq!(after.volume_limit_of("app=epr"), Some(1));
-        assert_eq!(
-            (after.policies(), after.former_policies()),
-            (before.policies(), before.former_policies())
+        assert!(
+            after.volume_by_id(VolumeId(2)).unwrap().is_held()
+                && after.has_foreign_chap(&"host:h".parse().unwrap())
         );
-        assert!(after.catalog_commands().eq(before.catalog_commands()));
+        assert_eq!(after.volume_limit_of("app=epr"), Some(1));
+        let former = |state: &ControlState| {
+            Vec::from_iter(state.volumes().map(|record| record.former_policies.clone()))
+        };
+        assert_eq!((after.policies(), former(&after)), (before.policies(), former(&before)));
+        assert_eq!(third_site(&after), third_site(&before));
     }
 }
 
@@ -191,11 +199,8 @@ fn a_restore_keeps_objectives_and_rehearsals_and_drops_switches() {
     let stored = Backup::decode(include_str!("../fixtures/backup-11.json")).unwrap();
     for backup in [new.clone(), Backup { format: stored.format, commands: stored.commands, ..new }] {
         let after = backup.state().unwrap();
-        assert!(
-            after.third_site_commands().eq(before.third_site_commands())
-                && after.catalog_commands().eq(before.catalog_commands())
-        );
-        assert_eq!((backup.format, after.rehearsals().len(), after.switches().len()), (11, 1, 0));
+        assert_eq!(third_site(&after), third_site(&before));
+        assert_eq!((after.rehearsals().len(), after.switches().len()), (1, 0));
     }
 }
 
@@ -272,6 +277,46 @@ fn a_restore_keeps_target_names_labels_read_only_access_and_deletions() {
     }
 }
 
+/// The catalogues, rehearsals, histories and objectives.
+fn third_site(state: &ControlState) -> impl PartialEq + std::fmt::Debug {
+    let catalogs = Vec::from_iter(state.remotes().map(|(remote, _)| state.catalog(remote)));
+    let roles = state
+        .all_replications()
+        .map(|(record, own)| (&record.role_history, state.objective_seconds(record.id, own)));
+    (catalogs, state.rehearsals(), Vec::from_iter(roles))
+}
+
+#[test]
+fn format_12_is_still_read_and_keeps_what_nothing_else_knows() {
+    let before =
+        ControlState::decode(include_bytes!("../../../cluster/src/state/fixtures/state-24.json")).unwrap();
+    let new = Backup::new(&before, Vec::new(), &Authority::create(ClusterUuid([7; 16])).unwrap()).unwrap();
+    // The fixture holds no key.
+    let stored = Backup::decode(include_str!("../fixtures/backup-12.json")).unwrap();
+    assert_eq!((stored.format, &stored.state), (12, &new.state), "{}", new.state);
+    let after = Backup { state: stored.state, ..new }.state().unwrap();
+    assert!(!before.former_members(&[], 2).is_empty());
+    assert_eq!(after.former_members(&[], 2), before.former_members(&[], 2));
+}
+
+#[test]
+fn a_deleted_volume_is_restored_with_its_protocol_and_compression() {
+    let (volume, mut state) = ("four".parse::<VolumeName>().unwrap(), state(NEWEST_FORMAT));
+    let commands = [
+        Command::SetCompression { volume: Some(volume.clone()), is_on: true },
+        Command::Hosts(gemel_cluster::state::host::HostCommand::SetProtocol {
+            volume: volume.clone(),
+            is_nvme: true,
+        }),
+        Command::TrashVolume { name: volume.clone(), force: false, deleted_unix_ms: 9 },
+    ];
+    state.apply(2, Command::Batch(commands.into())).unwrap();
+    let backup = Backup::new(&state, Vec::new(), &Authority::create(ClusterUuid([5; 16])).unwrap()).unwrap();
+    let after = backup.state().unwrap();
+    let record = after.deleted_volume(&volume).unwrap();
+    assert!(record.is_compressed() && record.is_nvme);
+}
+
 fn members() -> Vec<PeerAddress> {
     let member = |name: &str| PeerAddress {
         name: name.parse().unwrap(),
@@ -287,9 +332,17 @@ fn a_backup_without_a_removed_node_is_restored_and_waits_for_both_nodes() {
     let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
     let mut backup = Backup::new(&state(NEWEST_FORMAT), members(), &authority).unwrap();
     let removed: NodeName = "a".parse().unwrap();
-    backup.commands.retain(|command| !matches!(command, Command::AddNode { name } if *name == removed));
-    check_restored(&backup);
-    assert!(backup.state().unwrap().volumes().all(|record| record.awaits_report_of(&removed)));
+    let mut old = Backup::decode(include_str!("../fixtures/backup-4.json")).unwrap();
+    old.commands.retain(|command| !matches!(command, Command::AddNode { name } if *name == removed));
+    let old = Backup { format: old.format, commands: old.commands, ..backup.clone() };
+    backup.state["nodes"].as_object_mut().unwrap().remove("a");
+    for record in backup.state["volumes"].as_object_mut().unwrap().values_mut() {
+        record["in_sync"] = serde_json::json!(["b"]);
+    }
+    for backup in [old, backup] {
+        check_restored(&backup);
+        assert!(backup.state().unwrap().volumes().all(|record| record.awaits_report_of(&removed)));
+    }
 }
 
 #[test]
@@ -352,7 +405,7 @@ fn check_restored(backup: &Backup) {
 
 #[test]
 fn invalid_backups_are_rejected() {
-    assert!(matches!(Backup::decode("{\"format\":12}"), Err(BackupError::Newer)));
+    assert!(matches!(Backup::decode("{\"format\":13}"), Err(BackupError::Newer)));
     for text in ["", "{}", "{\"format\":1}", "x"] {
         assert!(matches!(Backup::decode(text), Err(BackupError::NoBackup(_))), "{text}");
     }

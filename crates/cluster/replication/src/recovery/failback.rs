@@ -304,9 +304,7 @@ fn is_visiting(state: &ControlState, record: &VolumeRecord) -> bool {
 }
 
 fn is_foreign(state: &ControlState, record: &VolumeRecord) -> bool {
-    is_visiting(state, record)
-        || state.role_history(record.id).arrived_after.is_some()
-        || state.is_replica(record.id)
+    is_visiting(state, record) || state.role_history(record.id).arrived_after.is_some() || record.is_replica()
 }
 
 /// The machines of a failback's plan that this site has never run, each with whether its replicas were here before the others left.
@@ -383,7 +381,7 @@ pub(crate) fn whole_machines(
                     .any(|label| labels.contains(&label) && !(label.0 == NAMESPACE_LABEL && is_own()))
         };
         !volumes.contains(&record.id)
-            && !state.is_replica(record.id)
+            && !record.is_replica()
             && !record.is_retired()
             && is_disk(state, record)
             && (has_group() || has_machine())

@@ -389,10 +389,10 @@ fn has_own_contents(own: &Replication) -> bool {
 /// The entry of a volume that keeps its own contents.
 fn as_it_was(state: &ControlState, record: &VolumeRecord, known: &Entry) -> Entry {
     let name = if crate::names::has_spare_name(state, record) { &known.name } else { &record.name };
-    let labels = if record.labels.is_empty() { &known.labels } else { &record.labels };
+    let labels = Some(record.shown_labels()).filter(|own| !own.is_empty());
     Entry {
         name: name.clone(),
-        labels: labels.clone(),
+        labels: labels.unwrap_or_else(|| known.labels.clone()),
         machine: known.machine.clone(),
         policy: known.policy.clone(),
         ..entry_of(record)

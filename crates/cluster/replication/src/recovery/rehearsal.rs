@@ -152,7 +152,8 @@ pub fn withdrawal(state: &ControlState, labels: &BTreeSet<&str>) -> Vec<Command>
         for initiator in record.access.iter().cloned() {
             commands.push(Command::DenyInitiator { volume: volume.clone(), initiator });
         }
-        let mut labels = BTreeMap::from_iter(record.labels.keys().map(|key| (key.clone(), String::new())));
+        let mut labels =
+            BTreeMap::from_iter(record.shown_labels().into_keys().map(|key| (key, String::new())));
         labels.extend(marks(origin, "withdrawn", label));
         commands.push(Command::DescribeVolume { volume, description: None, labels });
     }

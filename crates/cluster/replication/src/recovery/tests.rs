@@ -217,8 +217,7 @@ fn a_source_that_is_cut_off_is_still_recovered_by_label() {
     let mut third = Third::with(&[(1, "old", 5)]);
     third.learn(&[(1, "a0")], &[]);
     third.apply(Command::Replicate(ReplicationCommand::RemoveRemote(campus())));
-    let restoring = third.0.catalog_commands().next().unwrap();
-    third.apply(restoring);
+    third.0 = third.0.for_backup();
     assert_eq!(third.promote(), "a0:1");
 }
 
@@ -468,7 +467,7 @@ fn invalid_settings_of_a_source_do_not_prevent_a_promotion() {
     let settings: gemel_cluster::state::catalog::DiskSettings = serde_json::from_str(text).unwrap();
     let record = third.0.volumes().next().unwrap();
     assert_eq!(
-        settings.commands(&third.0, record, &record.name),
+        settings.commands(record, &record.name),
         [Command::SetCompression { volume: Some(record.name.clone()), is_on: true }]
     );
 }

@@ -11,11 +11,9 @@ mod leaving;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::LocalBoxFuture;
 
 use crate::Draft;
 use crate::admission::refused;
@@ -31,7 +29,7 @@ use gemel_cluster::state::replication::{ReplicationCommand, ReplicationRole};
 use gemel_cluster::state::third_site::{Switch, SwitchPhase as Phase};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
-use gemel_jobs::{Due, Job, JobId, JobKind, Node, Remedy, Runner, STALL, Stepped, Steps, Turn, Wait};
+use gemel_jobs::{Due, Job, JobId, JobKind, Node, Remedy, STALL, Stepped, Steps, Turn, Wait};
 use gemel_message::{Message, message};
 
 /// What a node keeps between the steps. None of it is needed for safety.
@@ -110,18 +108,6 @@ pub fn start(draft: &mut dyn Draft, request: &SwitchRequest) -> Result<Vec<Messa
 }
 
 impl<S: Site> Replicator<S> {
-    /// Takes the steps of switches, until it is dropped.
-    pub(crate) async fn run_switches(&self) {
-        let switches = Switches(self);
-        let runner = Runner {
-            node: &switches,
-            runtime: &*self.runtime,
-            second: self.second,
-            progress: self.activities.progress(),
-        };
-        runner.run(Switches(self)).await;
-    }
-
     /// Answers a remote's question. A node of a pair may be behind, so an answer that decides the hand-over goes through the log.
     pub(crate) async fn switch_status(
         &self,
@@ -260,7 +246,7 @@ pub fn job_id(own: &Switch) -> JobId {
     JobId { kind: JobKind::Switch, subject: own.id, run: 0 }
 }
 
-struct Switches<'a, S>(&'a Replicator<S>);
+pub(crate) struct Switches<'a, S>(pub &'a Replicator<S>);
 
 impl<S: Site> Steps for Switches<'_, S> {
     type Pass = (String, Phase);
@@ -268,7 +254,7 @@ impl<S: Site> Steps for Switches<'_, S> {
 
     fn due(&self, state: &ControlState) -> Vec<Due<Self::Pass>> {
         let is_due = |switch: &Switch| {
-            switch.phase == Phase::Closed || switch.is_running() && leads(state, switch, self.name())
+            switch.phase == Phase::Closed || switch.is_running() && leads(state, switch, self.0.name())
         };
         let due = state.switches().iter().filter(|(_, switch)| is_due(switch));
         due.map(|(label, switch)| Due {
@@ -293,32 +279,6 @@ impl<S: Site> Steps for Switches<'_, S> {
         // The next phase does not wait for this.
         self.0.runtime.sleep(self.0.second / 4).await;
         Ok(Stepped::Idle)
-    }
-}
-
-impl<S: Site> Node for Switches<'_, S> {
-    fn name(&self) -> &NodeName {
-        self.0.site.node()
-    }
-
-    fn state(&self) -> Arc<ControlState> {
-        self.0.site.shared_state()
-    }
-
-    fn changed(&self) -> LocalBoxFuture<'_, ()> {
-        std::future::pending().boxed_local()
-    }
-
-    fn apply(&self, command: Command) -> LocalBoxFuture<'_, Result<(), Message>> {
-        self.0
-            .site
-            .apply_batch(vec![command])
-            .map(|applied| applied.map_err(|failure| failure.message))
-            .boxed_local()
-    }
-
-    fn room(&self) -> LocalBoxFuture<'_, u64> {
-        std::future::ready(0).boxed_local()
     }
 }
 

@@ -9,9 +9,11 @@ use super::*;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::scope::{Scope, ScopeCommand};
 use gemel_control::control::{Review, Terms};
+use gemel_message::{ToMessage, message};
 use gemel_plan::Planner;
 use gemel_plan::questions::SiteQuestion;
 use gemel_rpc::intent;
+use std::time::{Duration, Instant};
 
 /// An extension of a request that a caller has made, as opposed to a step of another call.
 #[derive(Clone)]
@@ -74,7 +76,11 @@ where
         *field
     });
     let is_dry_run = own_dry_run.unwrap_or_else(intent::is_dry_run);
+    let revision = intent::current().filter(|_| is_direct).and_then(|intent| intent.revision);
     let planner = |plan: &mut Plan| {
+        if revision.is_some_and(|revision| revision != plan.state().revision()) {
+            return Err(Refusal::Impossible(message!("condition-outdated")));
+        }
         plan.purpose = C::PURPOSE;
         if C::READS_SECRETS {
             service.control.commits.open_secrets(plan);
@@ -106,7 +112,9 @@ where
         if C::CHANGES_ACCESS {
             service.confirm_access().await?;
         }
-        outcome.finish(service).boxed().await.and_then(|response| shortfall.map(|()| response))?
+        intent::unconditionally(outcome.finish(service).boxed())
+            .await
+            .and_then(|response| shortfall.map(|()| response))?
     });
     match (response.get_mut() as &mut dyn Any).downcast_mut() {
         Some(description) => *description = plan.description(is_dry_run),
@@ -132,7 +140,7 @@ fn caller_of<T>(request: &Request<T>) -> Caller {
         scope: request.extensions().get::<Scope>().cloned().or_else(|| forwarded_scope(request)),
         is_forwarded: is_forwarded(request),
         needs_user: matches!(way, Some(CallSource::Console | CallSource::Script)),
-        accepts_loss: intent::current().is_none_or(|intent| intent.accepts_loss),
+        accepts_loss: accepts_loss(),
     }
 }
 
@@ -146,9 +154,45 @@ impl ManagementService {
         Ok(self.control.commits.run(&Terms { site: Some(&site), ..Terms::NODE }, planner).await?.1)
     }
 
+    /// Plans the import that `first` begins, and commits that unless this is a dry run.
+    pub(crate) async fn plan_import(&self, first: &messages::WriteVolumeRequest) -> Result<(), Status> {
+        let (caller, is_dry_run, began) =
+            (Caller { accepts_loss: accepts_loss(), ..Caller::NODE }, intent::is_dry_run(), Instant::now());
+        let (facts, site) = (|| self.facts().boxed(), |question: SiteQuestion| question.put_to(self));
+        let review = Some(Review { is_dry_run, claims: Vec::new(), facts: &facts });
+        let terms = Terms { caller: &caller, is_ordered: false, site: Some(&site), review };
+        let planner = |plan: &mut Plan| {
+            plan.purpose = messages::WriteVolumeRequest::PURPOSE;
+            first.plan(plan)
+        };
+        loop {
+            match intent::aside(self.control.commits.run(&terms, planner)).await {
+                Err(refusal)
+                    if refusal.to_message().id().starts_with("import-undo-")
+                        && began.elapsed() < COMPRESSION_WAIT
+                        && self.control.data_plane.free_by_compression(1).await =>
+                {
+                    tokio::time::sleep(COMPRESSION_WAIT / 100).await
+                }
+                Ok((plan, ())) if is_dry_run => {
+                    let act = format!("volume import {}", first.volume);
+                    return intent::end_with(messages::Impact { act, ..plan.impact() }).await;
+                }
+                planned => return planned.map(drop).map_err(status),
+            }
+        }
+    }
+
     /// Waits until the access rules are in force on both nodes.
     async fn confirm_access(&self) -> Result<(), Status> {
         self.control.data_plane.catch_up().await.map_err(status)?;
         self.confirm_on_other(None).await
     }
 }
+
+fn accepts_loss() -> bool {
+    intent::current().is_none_or(|intent| intent.accepts_loss)
+}
+
+/// How long an import waits for compression to free the space for undoing it.
+const COMPRESSION_WAIT: Duration = Duration::from_secs(10);

@@ -151,7 +151,7 @@ impl ManagementService {
                 record.is_deleted() == deleted
                     && self.control.scopes.is_only_on_peer(record)
                     && scope.contains(record)
-                    && !state.is_replica(record.id)
+                    && !record.is_replica()
             });
             if !is_any {
                 continue;

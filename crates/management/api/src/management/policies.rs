@@ -133,7 +133,7 @@ impl ManagementService {
             };
             let policies = &self.control.policies;
             tokio::join!(
-                policies.follow_schedules(take_group),
+                policies.follow_schedules(self.control.runner(), take_group),
                 policies.expire_former_policies(self.control.runner())
             );
         };

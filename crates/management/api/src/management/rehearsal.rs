@@ -271,9 +271,9 @@ fn platform_problems(
     let clones = BTreeSet::from_iter(clones.iter().map(|clone| clone.record.id));
     let visible = state.live_volumes().filter(|record| {
         record.labels.get(&selection.key) == Some(&selection.value)
-            && !state.is_replica(record.id)
+            && !record.is_replica()
             && !record.is_snapshot_export
-            && !record.labels.contains_key(claims::DELETED)
+            && record.retirement.is_none()
     });
     let (mut problems, mut holders, mut residents) =
         (Vec::new(), BTreeMap::new(), BTreeMap::<u32, &gemel_cluster::name::VolumeName>::new());

@@ -223,6 +223,11 @@ impl Call for messages::ResizeVolumeRequest {
         audited(format!("volume resize {} --size {to}{shrink}", self.name))
     }
 
+    async fn later_warnings(_: &ManagementService, volume: &messages::Volume) -> Vec<Message> {
+        let is_pending = volume.state() == messages::VolumeState::Offline;
+        Vec::from_iter(is_pending.then(|| message!("resize-pending", volume = volume.name)))
+    }
+
     fn restrict(&mut self, tenant: &Tenant) -> Allowed {
         // The size that is claimed must be the one that is set.
         if self.size_bytes == 0 {

@@ -85,7 +85,7 @@ impl ReplicationHandle {
         let job = move |replicator: NodeReplicator| {
             spawn_local(async move {
                 let _ = reply.send(work(replicator.clone()).await); // the caller may have left
-                replicator.start_due_work();
+                replicator.wake();
             });
         };
         let stopped = || Refusal::Silent(message!("replication-not-running"));
@@ -274,14 +274,14 @@ impl Site for NodeSite {
             self.control.remotes.room_for(remote, peer).await
         };
         let (began, mut room) = (std::time::Instant::now(), measure().await?);
-        let mut may_grow = self.state(|state| !state.compressed_volumes().is_empty());
+        let mut may_grow = self.state(|state| state.has_compressed_volumes());
         while room < MIN_ROOM_BYTES && may_grow && began.elapsed() < MAX_ROOM_WAIT {
             may_grow = self.control.data_plane.free_by_compression(1).await;
             tokio::time::sleep(ROOM_POLL).await;
             room = measure().await?;
         }
         if room < MIN_ROOM_BYTES
-            && self.state(|state| state.disposable_volumes().any(|record| state.is_replica(record.id)))
+            && self.state(|state| state.disposable_volumes().any(|record| record.is_replica()))
         {
             // Nothing is given up on an estimate.
             self.recount().await;

@@ -357,7 +357,10 @@ async fn send(
     }
     let (compares, may_retry) = (first.zeros == CLEARS_LATER, first.offset != 0 && arguments.is_rereadable());
     if intent::is_dry_run() {
-        return intent::end_with(crate::impact::of_import(client, file, volume).await?).await;
+        return intent::end_with(
+            client.plan_call(intent::plan_call("write_volume", &first)).await?.into_inner(),
+        )
+        .await;
     }
     // Unpacking and checking the image may have taken hours.
     Identity::new(&target.wwid, &[]).confirm(client, volume).await?;

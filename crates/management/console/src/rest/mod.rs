@@ -76,44 +76,65 @@ pub async fn answer(
         }
     }
     fields.extend(form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned());
-    let _turn = match preconditions::is_conditional(route, &headers) {
-        false => None,
-        true => match Box::pin(preconditions::check(&console, &actor, (route, &fields), &headers)).await {
-            Ok(None) => {
-                return error(StatusCode::PRECONDITION_FAILED, "precondition-failed", CHANGED_MEANWHILE);
+    let mut tries = 0..MAX_CONDITION_CHECKS;
+    let answered = loop {
+        let turn = match preconditions::is_conditional(route, &headers) {
+            false => None,
+            true => {
+                match Box::pin(preconditions::check(&console, &actor, (route, &fields), &headers)).await {
+                    Ok(None) => {
+                        return error(
+                            StatusCode::PRECONDITION_FAILED,
+                            "precondition-failed",
+                            CHANGED_MEANWHILE,
+                        );
+                    }
+                    Ok(turn) => turn,
+                    Err(refusal) => return status_error(&refusal),
+                }
             }
-            Ok(turn) => turn,
-            Err(refusal) => return status_error(&refusal),
-        },
-    };
-    let answered = async {
-        let mut body = object(&body).map_err(invalid)?;
-        if has_own_dry_run(route) && take_switch(DRY_RUN, &mut fields, &mut body).map_err(invalid)? {
-            body.insert(DRY_RUN.to_owned(), true.into());
-        }
-        let options = call_options(route)
-            .into_iter()
-            .map(|name| Ok((name, take_switch(name, &mut fields, &mut body)?)));
-        let options: Vec<_> = options.collect::<Result<_, Message>>().map_err(invalid)?;
-        let intent = Intent { accepts_loss: options.contains(&(ACCEPT_LOSS, true)), warn: None };
-        let work = Box::pin(async {
-            match put_back::PutBack::recognize(route, &body) {
-                Some(put_back) => put_back.apply(&console, &actor, fields, body).await.map(Some),
-                None => call(&console, &actor, route, fields, body).await,
-            }
-        });
-        match options.contains(&(DRY_RUN, true)) {
-            true => plan_of(intent.dry_run(work).await).map(|plan| Some(json!(plan))),
-            false => intent.carry_out(work).await,
+        };
+        let revision = turn.as_ref().map(|(revision, _)| *revision);
+        match carry_out(&console, &actor, route, (fields.clone(), &body), revision).await {
+            Err(refusal) if gemel_rpc::error::code(&refusal) == OVERTAKEN && tries.next().is_some() => {}
+            answered => break answered,
         }
     };
-    match answered.await {
+    match answered {
         Ok(Some(answer)) => {
             let tag = (method == Method::GET).then(|| preconditions::tag(route, &answer)).flatten();
             (tag.map(|tag| [(header::ETAG, tag)]), Json(answer)).into_response()
         }
         Ok(None) => error(StatusCode::NOT_FOUND, "not-found", &message!("rest-item-not-found", path)),
         Err(refusal) => status_error(&refusal),
+    }
+}
+
+/// Carries out a request, or makes its dry run.
+async fn carry_out(
+    console: &Console,
+    actor: &Actor,
+    route: &Route,
+    (mut fields, body): (Texts, &[u8]),
+    revision: Option<u64>,
+) -> Result<Option<Value>, Status> {
+    let mut body = object(body).map_err(invalid)?;
+    if has_own_dry_run(route) && take_switch(DRY_RUN, &mut fields, &mut body).map_err(invalid)? {
+        body.insert(DRY_RUN.to_owned(), true.into());
+    }
+    let options =
+        call_options(route).into_iter().map(|name| Ok((name, take_switch(name, &mut fields, &mut body)?)));
+    let options: Vec<_> = options.collect::<Result<_, Message>>().map_err(invalid)?;
+    let intent = Intent { accepts_loss: options.contains(&(ACCEPT_LOSS, true)), revision, warn: None };
+    let work = Box::pin(async {
+        match put_back::PutBack::recognize(route, &body) {
+            Some(put_back) => put_back.apply(console, actor, fields, body).await.map(Some),
+            None => call(console, actor, route, fields, body).await,
+        }
+    });
+    match options.contains(&(DRY_RUN, true)) {
+        true => plan_of(intent.dry_run(work).await).map(|plan| Some(json!(plan))),
+        false => intent.carry_out(work).await,
     }
 }
 
@@ -301,6 +322,9 @@ fn request(
 
 const CHANGED_MEANWHILE: &str =
     "nothing was changed, because the object is not as the request expects: read it again";
+/// The error of a conditional call whose revision is no longer the newest.
+const OVERTAKEN: &str = "condition-outdated";
+const MAX_CONDITION_CHECKS: u32 = 20;
 const WWID_DIGITS: usize = 33;
 const DRY_RUN: &str = "dry_run";
 const ACCEPT_LOSS: &str = "accept_loss";
@@ -308,7 +332,8 @@ const ACCEPT_LOSS: &str = "accept_loss";
 const STATUS: &str = "get_status";
 
 /// The errors that pass by themselves, although gRPC has another code for them.
-const TRANSIENT: [&str; 14] = [
+const TRANSIENT: [&str; 15] = [
+    OVERTAKEN,
     "change-not-confirmed",
     "forward-connection-failed",
     "forward-node-unreachable",

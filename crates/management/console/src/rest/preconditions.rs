@@ -37,17 +37,19 @@ pub(crate) fn is_conditional(route: &Route, headers: &HeaderMap) -> bool {
         && [header::IF_MATCH, header::IF_NONE_MATCH].iter().any(|name| headers.contains_key(name))
 }
 
-/// `None` if a condition is false. This node checks no other request until the guard is dropped.
+/// The revision of the configuration on which the conditions are true, or `None` if one is false. This node checks no other request
+/// until the guard is dropped.
 pub async fn check(
     console: &Console,
     actor: &Actor,
     (route, fields): (&Route, &Texts),
     headers: &HeaderMap,
-) -> Result<Option<MutexGuard<'static, ()>>, Status> {
+) -> Result<Option<(u64, MutexGuard<'static, ()>)>, Status> {
     static TURN: Mutex<()> = Mutex::const_new(());
     let Some(get) = beside(route, "GET") else { return Ok(None) };
     let turn = TURN.lock().await;
     console.calls.refresh().await?;
+    let revision = console.control.core.state().revision();
     let current =
         match call(console, actor, get, fields[..get.parameters().count()].to_vec(), Map::new()).await {
             Err(refusal) if refusal.code() == Code::NotFound => None,
@@ -65,7 +67,7 @@ pub async fn check(
     };
     let is_met = (!headers.contains_key(header::IF_MATCH) || matches(header::IF_MATCH))
         && !matches(header::IF_NONE_MATCH);
-    Ok(is_met.then_some(turn))
+    Ok(is_met.then_some((revision, turn)))
 }
 
 /// The route with the same path and this method.

@@ -67,10 +67,12 @@ impl PutBack {
         // The object shows the longest window, which may have been that of a policy that the volume has just left.
         if self.put.call == "set_volume" && answer[WINDOW].as_u64() < wanted[WINDOW].as_u64() {
             let own = Map::from_iter([(WINDOW.to_owned(), wanted[WINDOW].clone())]);
-            answer = call(console, actor, self.put, fields, own).await?.unwrap_or_default();
+            answer = intent::unconditionally(call(console, actor, self.put, fields, own))
+                .await?
+                .unwrap_or_default();
         }
         for request in attachments {
-            match console.calls.call(actor.clone(), "attach_policy", request).await {
+            match intent::unconditionally(console.calls.call(actor.clone(), "attach_policy", request)).await {
                 // The policy is meant to cover that volume, so its name may stay.
                 Err(refusal) if gemel_rpc::error::code(&refusal) == "policy-attached-by-label" => {}
                 attached => answer = attached?.value,

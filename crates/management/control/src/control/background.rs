@@ -1,4 +1,4 @@
-//! All background work of the control plane, and this node as the steps of jobs use it.
+//! What the runner runs on a node, and this node as the steps of jobs use it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
+use super::imports::UndoImports;
 use super::verification::steps::Verifier;
 use super::{Control, OwnPortals, Refusal, now_ms};
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
@@ -49,7 +50,6 @@ impl Control {
                     .every(0.5, "reach the other node's sources", || migrations.check_relays(others))
                     .boxed_local(),
                 runner.every(3.0, "save verifications", || verifier.keep_records()).boxed_local(),
-                runner.every(0.5, "undo imports", || imports.finish_abandoned_imports()).boxed_local(),
                 runner
                     .every(10.0, "end abandoned exports", async || {
                         imports.expire_export_snapshots(&mut round).await
@@ -61,13 +61,13 @@ impl Control {
                     })
                     .boxed_local(),
                 retention.keep_windows(&runner).boxed_local(),
-                // These choose their own times.
+                runner.run(UndoImports(imports)).boxed_local(),
                 snapshots.resume_hosts().boxed_local(),
-                snapshots.keep_clock().boxed_local(),
-                retention.keep_schedules().boxed_local(),
-                retention.cuts.run(others.cloned()).boxed_local(),
-                self.volumes.expire_deleted_volumes().boxed_local(),
-                self.hosts.sample_load().boxed_local(),
+                snapshots.keep_clock(&runner).boxed_local(),
+                retention.keep_schedules(&runner).boxed_local(),
+                retention.cuts.run(&runner, others.cloned()).boxed_local(),
+                self.volumes.expire_deleted_volumes(&runner).boxed_local(),
+                runner.each_second(|missed| self.hosts.sample_load(missed)).boxed_local(),
             ];
             FuturesUnordered::from_iter(work).count().await;
         })
@@ -150,8 +150,7 @@ impl Migrator for Control {
 impl Detacher for Control {
     async fn check_quota(&self, clone: VolumeId, from: u64) -> Result<(), Message> {
         let state = self.core.state();
-        let Some(record) = state.volume_by_id(clone).filter(|record| state.quota_in_effect(record) > 0)
-        else {
+        let Some(record) = state.volume_by_id(clone).filter(|record| record.quota_in_effect() > 0) else {
             return Ok(());
         };
         let report =
@@ -160,7 +159,7 @@ impl Detacher for Control {
             volume: clone,
             name: record.name.to_string(),
             used_bytes: report.volume(clone).map_or(0, |served| served.used_bytes + served.snapshot_bytes),
-            quota_bytes: state.quota_in_effect(record),
+            quota_bytes: record.quota_in_effect(),
         };
         let blocks = (record.size_bytes / BLOCK_SIZE as u64).saturating_sub(from).min(STEP_BLOCKS);
         match quota.admits_copy(blocks * BLOCK_SIZE as u64) {

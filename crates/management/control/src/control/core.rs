@@ -13,7 +13,6 @@ use super::machine::{Machine, applied};
 use crate::opaque::Opaque;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
-use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection};
 use gemel_jobs::JobKind;
@@ -24,7 +23,6 @@ use gemel_node::event_log::EventReporter;
 use gemel_node::remembered::Remembered;
 use gemel_node::state_directory::StateDirectory;
 use gemel_peer::quorum::{PeerStatus, QuorumHandle};
-use gemel_plan::volumes::{check_not_replica, check_writable};
 pub(super) use gemel_plan::{clamp, volumes::has_copy, volumes::mirrored};
 
 /// The control state, and what every change of it needs.
@@ -238,25 +236,6 @@ impl Core {
     /// Takes the change lock, which serializes management commands.
     pub(super) async fn change_lock(&self) -> MutexGuard<'_, ()> {
         self.changing.lock().await
-    }
-
-    /// Ends a host's formatting of the volume, because it has finished or something else is about to write.
-    pub async fn end_formatting(&self, volume: &VolumeName) -> Result<(), Refusal> {
-        if self.state().is_formatting(volume) {
-            let command = HostCommand::SetFormatting { volume: volume.clone(), owner: None };
-            self.change(Command::Hosts(command)).await?;
-        }
-        Ok(())
-    }
-
-    /// Refuses if only replication may change the volume.
-    pub(super) fn check_not_replica(&self, volume: &VolumeName) -> Result<(), Refusal> {
-        self.look(|state| state.volume(volume).map_or(Ok(()), |record| check_not_replica(state, record)))
-    }
-
-    /// Refuses to change the contents of a replica, or of a volume that is leaving.
-    pub(super) fn check_writable(&self, volume: &VolumeName) -> Result<(), Refusal> {
-        self.look(|state| state.volume(volume).map_or(Ok(()), |record| check_writable(state, record)))
     }
 
     /// The message that the data plane is not responding.

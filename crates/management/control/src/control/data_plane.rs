@@ -76,10 +76,7 @@ impl DataPlane {
     fn note_reservations(&self, report: &EngineReport) {
         let state = self.core.state();
         let all = unused_reservations(&state, &self.core.node, report);
-        let others = all.into_iter().filter(|(record, _)| {
-            record.detach.is_none()
-                && !state.migrations().get(&record.id).is_some_and(|migration| migration.is_active())
-        });
+        let others = all.into_iter().filter(|(record, _)| record.detach.is_none() && !record.is_migrating());
         *self.reserved_bytes.lock() = others.map(|(_, bytes)| bytes).sum();
     }
 

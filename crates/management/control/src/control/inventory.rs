@@ -48,7 +48,7 @@ impl PoolInventory {
         for id in compressed {
             let state = self.core.state();
             let record = state.volume_by_id(id).filter(|record| !record.is_deleted());
-            let Some(record) = record.filter(|_| !state.compressed_volumes().contains_key(&id)) else {
+            let Some(record) = record.filter(|record| record.compress.is_none()) else {
                 continue;
             };
             let commands = [true, false]

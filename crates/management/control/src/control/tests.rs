@@ -254,6 +254,25 @@ fn a_plan_is_made_again_if_the_configuration_has_changed_meanwhile() {
 }
 
 #[test]
+fn periodic_work_that_hangs_in_all_slots_holds_up_no_other() {
+    let place = tempfile::tempdir().unwrap();
+    let (control, _requests, _writer, runtime) = node(place.path());
+    let runner = gemel_jobs::Runner { second: std::time::Duration::from_millis(20), ..control.runner() };
+    let work = async |number| if number < 100 { std::future::pending().await } else { number };
+    let (mut numbers, (sender, mut results)) = (0..=100, tokio::sync::mpsc::unbounded_channel());
+    let due = |ended: Vec<u32>| {
+        ended.into_iter().for_each(|number| sender.send(number).unwrap());
+        numbers.by_ref().map(work).collect()
+    };
+    runtime.block_on(async {
+        tokio::select! {
+            () = runner.fan_out(due) => unreachable!(),
+            first = results.recv() => assert_eq!(first, Some(100)),
+        }
+    });
+}
+
+#[test]
 fn the_surplus_snapshots_of_a_policy_expire_although_none_can_be_taken() {
     let place = tempfile::tempdir().unwrap();
     let (control, mut requests, _writer, runtime) = node(place.path());
@@ -308,7 +327,7 @@ fn the_surplus_snapshots_of_a_policy_expire_although_none_can_be_taken() {
     runtime.block_on(async {
         tokio::select! {
             () = has_failed => {}
-            () = control.policies.follow_schedules(async |_, _| Ok(())) => unreachable!(),
+            () = control.policies.follow_schedules(control.runner(), async |_, _| Ok(())) => unreachable!(),
             () = data_plane => panic!("the request queue was closed"),
         }
     });

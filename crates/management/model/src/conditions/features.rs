@@ -33,7 +33,7 @@ impl Facts {
         let (state, report) = (&self.state, &self.own.report);
         let is_here =
             |record: &&VolumeRecord| record.redundancy == Redundancy::Mirrored || record.primary == self.node;
-        let mapped = state.live_volumes().filter(is_here).filter(|record| state.is_nvme(record.id));
+        let mapped = state.live_volumes().filter(is_here).filter(|record| record.is_nvme);
         (report.nvme_portals.is_empty() && !report.is_silent).then_some(())?;
         let names = Vec::from_iter(mapped.map(|record| record.name.to_string()));
         (!names.is_empty()).then(|| message!("fault-no-nvme-portal", volumes = list(&names)))

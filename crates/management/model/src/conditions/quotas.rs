@@ -43,15 +43,14 @@ impl Facts {
 impl QuotaUse {
     /// That of each volume that `node` serves and that has a quota.
     pub fn all(state: &ControlState, node: &NodeName, report: &EngineReport) -> Vec<Self> {
-        let is_bounded =
-            |record: &&VolumeRecord| record.primary == *node && state.quota_in_effect(record) > 0;
+        let is_bounded = |record: &&VolumeRecord| record.primary == *node && record.quota_in_effect() > 0;
         let quota_use = |record: &VolumeRecord| {
             let served = report.volume(record.id)?;
             Some(Self {
                 volume: record.id,
                 name: record.name.to_string(),
                 used_bytes: served.used_bytes + served.snapshot_bytes,
-                quota_bytes: state.quota_in_effect(record),
+                quota_bytes: record.quota_in_effect(),
             })
         };
         state.live_volumes().filter(is_bounded).filter_map(quota_use).collect()

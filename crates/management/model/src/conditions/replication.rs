@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gemel_cluster::name::RemoteName;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::migration::waits_for_migration;
 use gemel_cluster::state::replication::{Replication, ReplicationRole, Standing};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, message};
@@ -136,7 +136,7 @@ pub fn replication_message(
         state: match alert_kind(own, objective(state, record, own), &activity, now_ms) {
             _ if has_ended(state, record, own) => "stopped",
             Some(Kind::ReplicationDiverged) => "diverged",
-            _ if !is_paused && waits_for_migration(state, record).is_some() => "waiting",
+            _ if !is_paused && !state.allows(record, Act::ReadAll) => "waiting",
             Some(Kind::ReplicationFailed) if unanswered.is_none() => "failed",
             _ if activity.transfer.is_some() => "transferring",
             _ if is_paused => "paused",

@@ -441,7 +441,7 @@ mod tests {
                 created_unix_ms: 1,
             });
         }
-        let state = ControlState::founded(commands).unwrap().restored();
+        let state = ControlState::founded(commands).unwrap().restored([]).unwrap();
         let offered = state.volumes().map(|record| why_in_recovery(&state, record).last_resort);
         assert_eq!(Vec::from_iter(offered), [Some(LastResort::UseOtherCopy), None]);
     }

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
+use gemel_cluster::state::Act;
 use gemel_jobs::{Job, JobKind, Wait, name_of};
 use gemel_jobs::{Remedy, group_rollback};
 use gemel_message::{Message, message};
 use gemel_node::engine::EngineReport;
-use gemel_node::importing::{resumable, unfinished};
+use gemel_node::importing::resumable;
 use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::time::show_duration;
 
@@ -41,7 +42,18 @@ impl Facts {
         };
         let imports =
             own.abandoned_imports.iter().filter_map(|(id, error)| self.import_alert(*id, error.as_ref()));
-        let alone = own.board.jobs().filter_map(of_job).chain(imports).map(|alert| self.own(alert));
+        let resizes = own.report.resize_failures.iter().filter_map(|(id, reason)| {
+            let volume = &self.state.volume_by_id(*id)?.name;
+            let message = message!("status-resize-failed", volume, reason);
+            Some(Kind::WorkStalled.item(
+                Severity::Warning,
+                &format!("resize:{volume}"),
+                message,
+                message!("action-unblock-resize"),
+            ))
+        });
+        let alone =
+            own.board.jobs().filter_map(of_job).chain(imports).chain(resizes).map(|alert| self.own(alert));
         let groups =
             own.group_rollbacks.iter().filter_map(|(job, lasted)| self.group_rollback_alert(job, *lasted));
         alone.chain(groups).chain(self.migration_alerts()).collect()
@@ -60,15 +72,14 @@ impl Facts {
 
     /// The volume is closed, because its import cannot be undone or waits for the client.
     fn import_alert(&self, id: VolumeId, error: Option<&Message>) -> Option<Attention> {
-        let volume = &self.state.volume_by_id(id).filter(|record| record.is_being_imported())?.name;
+        let record = self.state.volume_by_id(id)?;
+        let (volume, unfinished) = (&record.name, self.state.obstacle(record, Act::Capture)?);
         let (message, action) = match error {
             Some(reason) => (
                 message!("status-import-undo-failed", volume, reason),
                 message!("action-unblock-import-undo"),
             ),
-            None => {
-                resumable(&self.state, id).map(|_| (unfinished(volume), message!("action-resume-import")))?
-            }
+            None => resumable(&self.state, id).map(|_| (unfinished, message!("action-resume-import")))?,
         };
         Some(Kind::NotServed.item(Severity::Error, volume.as_str(), message, action))
     }
@@ -84,8 +95,7 @@ impl Facts {
             ))
         };
         for (job, is_deleted) in &self.own.migrations {
-            let Some(source) = state.migrations().get(&job.id.volume()).map(|own| &own.settings.address)
-            else {
+            let Some(source) = state.migration(job.id.volume()).map(|own| &own.settings.address) else {
                 continue;
             };
             let volume = &job.subject;
@@ -111,7 +121,7 @@ impl Facts {
         let unattached =
             self.own.report.volumes.iter().filter(|served| matches!(served.source, Some((_, false))));
         for record in unattached.filter_map(|served| state.volume_by_id(served.id)) {
-            let is_known = state.migrations().get(&record.id).is_some_and(|own| own.is_active());
+            let is_known = record.is_migrating();
             if !is_known && (!record.is_deleted() || state.may_be_needed(record.id)) {
                 let volume = record.name.as_str();
                 alerts.push(stopped(

@@ -98,7 +98,32 @@ fn needs_reports(state: &ControlState, command: &Command) -> bool {
     }
 }
 
+/// A pool that cannot hold what a change needs, even if everything gives way that can.
+pub struct Shortage {
+    pub node: NodeName,
+    /// With the unused reservations.
+    pub needed_bytes: u64,
+    pub free_bytes: u64,
+}
+
 impl Facts {
+    /// The first pool that a change does not fit into. Nobody can accept that.
+    ///
+    /// # Errors
+    /// If the control state rejects the change.
+    pub fn shortage(&self, change: &Change) -> Result<Option<Shortage>, Rejection> {
+        let after = self.after(change)?;
+        Ok(self.nodes.keys().find_map(|node| {
+            let (now, then, capacity_bytes) =
+                (self.forecast(node), after.forecast(node), self.pool(node)?.capacity_bytes);
+            (then.lacking_bytes > now.lacking_bytes).then(|| Shortage {
+                node: node.clone(),
+                needed_bytes: then.promised_bytes.saturating_sub(now.used_bytes),
+                free_bytes: capacity_bytes.saturating_sub(now.used_bytes),
+            })
+        }))
+    }
+
     /// The consequences of a change, the worst first.
     ///
     /// # Errors

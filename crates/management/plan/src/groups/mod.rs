@@ -136,10 +136,7 @@ impl Moment {
     /// Replicas have no current state, only the recovery points that they show.
     pub fn of(state: &ControlState, request: &CloneGroupRequest) -> Self {
         let is_replica = |name: &String| {
-            name.parse()
-                .ok()
-                .and_then(|name| state.volume(&name))
-                .is_some_and(|record| state.is_replica(record.id))
+            name.parse().ok().and_then(|name| state.volume(&name)).is_some_and(|record| record.is_replica())
         };
         match request.at_ms {
             Some(at_ms) => Self::At(at_ms),

@@ -227,7 +227,7 @@ fn log_allowed(plan: &mut Plan, initiator: &AllowedInitiator, entry: &messages::
 
 /// Whether an initiator that `entry` stands for may write to a volume.
 fn has_writer(state: &ControlState, record: &VolumeRecord, entry: &AllowedInitiator) -> bool {
-    let (rules, is_nvme) = (state.write_access(record), state.is_nvme(record.id));
+    let (rules, is_nvme) = (state.write_access(record), record.is_nvme);
     let mut names = state.members(entry).into_iter().map(|name| name.as_str());
     names.any(|name| is_nqn(name) == is_nvme && rules.get(name) == Some(&true))
 }
@@ -256,7 +256,7 @@ fn protocol_for(
     entry: &AllowedInitiator,
     lun: Option<LunChoice>,
 ) -> Result<Option<HostCommand>, Refusal> {
-    let (volume, members, is_nvme) = (&record.name, state.members(entry), state.is_nvme(record.id));
+    let (volume, members, is_nvme) = (&record.name, state.members(entry), record.is_nvme);
     let needs_namespace = || Refusal::Invalid(message!("access-needs-namespace", volume, initiator = entry));
     if record.access.contains(entry) {
         let has_lun = state.shared_target(entry).is_some_and(|target| target.lun_of(record.id).is_some());

@@ -81,9 +81,8 @@ fn check(plan: &mut Plan, request: &MigrateVolumeRequest) -> Result<(Takeover, D
     if let Some(sector) = sector.filter(|bytes| ![0, *bytes].contains(&request.sector_bytes)) {
         return Err(Refusal::Impossible(message!("migration-sector-fixed", volume, sector)));
     }
-    let known = record
-        .and_then(|record| state.migrations().get(&record.id))
-        .filter(|migration| migration.is_active());
+    let known =
+        record.and_then(|record| state.migration(record.id)).filter(|migration| migration.is_active());
     let link = match record.filter(|_| known.is_none()) {
         Some(record) => {
             let source = plan.report()?.volume(record.id).and_then(|served| served.source);

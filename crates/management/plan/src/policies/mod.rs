@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::tz::TimeZone;
 
-use crate::volumes::check_not_replica;
 use crate::{Plan, Planner, Refusal, clamp};
 use gemel_cluster::name::{PolicyName, RemoteName, VolumeName};
+use gemel_cluster::state::Act;
 use gemel_cluster::state::policy::{Policy, PolicyCommand, PolicyReplication, PolicyRules, no_such_policy};
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::volume::VolumeRecord;
@@ -93,7 +93,7 @@ impl Planner for messages::AttachPolicyRequest {
         let after = plan.state();
         for record in &records {
             if !self.detach {
-                check_not_replica(&after, record)?;
+                after.check_act(record, Act::Protect)?;
             } else if after.policies().get(&name).is_some_and(|policy| policy.covers(record)) {
                 let message = message!("policy-attached-by-label", policy = name, volume = record.name);
                 return Err(Refusal::Impossible(message));
@@ -189,7 +189,7 @@ fn changed_rules(
 pub fn groups_of<'a>(state: &'a ControlState, policy: &Policy) -> Vec<Vec<&'a VolumeRecord>> {
     let covered = state
         .live_volumes()
-        .filter(|record| policy.covers(record) && !state.is_replica(record.id) && !record.is_retired());
+        .filter(|record| policy.covers(record) && !record.is_replica() && !record.is_retired());
     if let Some(key) = &policy.rules.group_by {
         return grouped_by(key, covered, state, policy);
     }

@@ -215,7 +215,7 @@ fn regrouped(state: &ControlState, request: &SetPolicyRequest) -> Option<Message
 }
 
 fn first_overlap(state: &ControlState, name: &PolicyName, policy: &Policy) -> Option<Message> {
-    let mut volumes = state.live_volumes().filter(|record| !state.is_replica(record.id));
+    let mut volumes = state.live_volumes().filter(|record| !record.is_replica());
     volumes.find_map(|record| {
         overlap((name, policy), record.name.as_str(), policy.volumes.contains(&record.id), &record.labels)
     })

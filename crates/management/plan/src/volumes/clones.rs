@@ -9,6 +9,7 @@ use crate::snapshots::{named, or_shown};
 use crate::{Plan, Planner, Refusal};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, Rejection};
 use gemel_message::message;
@@ -108,7 +109,7 @@ fn start(
     let snapshot = match at_ms {
         Some(at_ms) => plan.recovery_point_at(origin.id, at_ms)?,
         None if given.is_empty() => {
-            crate::snapshots::check_may_take(&plan.state(), origin)?;
+            plan.state().check_act(origin, Act::Capture)?;
             let taken = plan.take_clone_snapshot(origin.id, clone.clone())?;
             return Ok(taken.map_or_else(
                 || (Version::default(), stem(clone)),
@@ -138,8 +139,10 @@ fn is_repetition(
     // A deleted snapshot that clones still need gives up its name.
     let listed = plan.snapshots(origin.id)?;
     let named = listed.iter().rfind(|snapshot| snapshot.record.name == source);
-    let has_labels =
-        request.labels.iter().all(|(key, value)| known.labels.get(key).map_or("", String::as_str) == value);
+    let has_labels = request
+        .labels
+        .iter()
+        .all(|(key, value)| known.shown_labels().get(key).map_or("", String::as_str) == value);
     Ok(has_labels
         && known.origin.as_ref().is_some_and(|link| {
             link.volume == origin.id

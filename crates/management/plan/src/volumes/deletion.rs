@@ -69,13 +69,13 @@ pub fn delete(
     let record = plan.served_volume(&request.name)?;
     let (id, name, snapshots) = (record.id, record.name.clone(), snapshots(plan, &record)?);
     let protected = protected(plan, &snapshots)?;
-    if let Some((snapshot, now_ms)) = protected.first().filter(|_| !may_retain(plan, request, &record)) {
+    if let Some((snapshot, now_ms)) = protected.first().filter(|_| !may_retain(request, &record)) {
         return Err(still_protected(&name, snapshot, &plan.node.name, *now_ms));
     }
     let ends_ms = protected.iter().filter_map(|(snapshot, _)| snapshot.protected_until_unix_ms);
     let protected_until_ms = ends_ms.chain(set_aside_until_ms).max();
     // Kubernetes may know any snapshot of a claim by its handle.
-    let known = snapshots.iter().filter(|_| record.is_retired() && may_retain(plan, request, &record));
+    let known = snapshots.iter().filter(|_| record.is_retired() && may_retain(request, &record));
     let expires_ms = known.map(|snapshot| expiry_ms(&plan.state(), &record, snapshot)).max();
     let is_kept = !request.purge && is_worth_keeping(plan, &record)? && !plan.is_short_of_space()?;
     // No host could remove the registrations of a retired volume.
@@ -100,8 +100,7 @@ pub fn delete(
     };
     plan.log("volume-deleted", message);
     let state = plan.state();
-    let purge_ms =
-        state.volume_by_id(id).filter(|_| needed_by.is_none()).and_then(|kept| purge_ms(&state, kept));
+    let purge_ms = state.volume_by_id(id).filter(|_| needed_by.is_none()).and_then(purge_ms);
     Ok(DeleteVolumeResponse { purge_ms, needed_by: needed_by.unwrap_or_default() })
 }
 
@@ -114,7 +113,7 @@ fn check_set_aside(plan: &mut Plan, request: &DeleteVolumeRequest) -> Result<Opt
         return Ok(None);
     }
     let (aside, silent) = plan.set_aside(volume.clone())?;
-    if silent.is_none() && may_retain(plan, request, &record) {
+    if silent.is_none() && may_retain(request, &record) {
         return Ok(aside.iter().filter_map(|snapshot| snapshot.protected_until_ms).max());
     }
     Err(Refusal::Impossible(match (aside.first(), silent) {
@@ -128,8 +127,8 @@ fn check_set_aside(plan: &mut Plan, request: &DeleteVolumeRequest) -> Result<Opt
 }
 
 /// Whether a deletion may leave protected snapshots behind. A replica's must stay where a promotion finds them.
-fn may_retain(plan: &Plan, request: &DeleteVolumeRequest, record: &VolumeRecord) -> bool {
-    request.deferred && !plan.state().is_replica(record.id)
+fn may_retain(request: &DeleteVolumeRequest, record: &VolumeRecord) -> bool {
+    request.deferred && !record.is_replica()
 }
 
 fn snapshots(plan: &mut Plan, record: &VolumeRecord) -> Result<Vec<SnapshotRecord>, Refusal> {
@@ -173,9 +172,9 @@ pub fn retained_name(state: &ControlState, text: &str) -> String {
 }
 
 /// When a deleted volume is purged, unless clones need it.
-pub fn purge_ms(state: &ControlState, record: &VolumeRecord) -> Option<u64> {
-    let (deleted_ms, retained) = (record.deleted_unix_ms?, state.retained(record.id).unwrap_or_default());
-    let kept_ms = match state.is_purge_deferred(record.id) {
+pub fn purge_ms(record: &VolumeRecord) -> Option<u64> {
+    let (deleted_ms, retained) = (record.deleted_unix_ms()?, record.retained().unwrap_or_default());
+    let kept_ms = match record.is_purge_deferred() {
         true => Some(deleted_ms),
         false => Some(deleted_ms.saturating_add(KEEP_DELETED_MS)).max(retained.expires_ms),
     };

@@ -6,6 +6,7 @@ use gemel_cluster::state::redundancy::RedundancyCommand;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_jobs::damage::{MAX_RANGES, VolumeDamage};
 use gemel_message::{Message, message};
+use gemel_model::impact::Shortage;
 use gemel_model::impact::{Effect, Purpose};
 use gemel_pair::ReplicaState;
 use gemel_rpc::management::{SetMirrorRequest, Verification};
@@ -47,16 +48,15 @@ fn describe(plan: &mut Plan, family: &[&VolumeRecord], is_on: bool) -> Result<Ve
     let (state, node) = (plan.state(), plan.node.name.clone());
     let has_bad_source = |record: &&&VolumeRecord| {
         state
-            .migrations()
-            .get(&record.id)
+            .migration(record.id)
             .is_some_and(|migration| migration.is_active() && migration.has_unreadable_blocks())
     };
     let migrated =
         family.iter().find(has_bad_source).map(|record| plan.other_verification(record.name.clone()));
-    let (migrated, other_pool) = (migrated.transpose()?.flatten(), plan.other_pool()?);
+    let migrated = migrated.transpose()?.flatten();
     let report = plan.report_with_deleted()?;
     let outlook = &report.outlook;
-    let (mut stored_bytes, mut needed_bytes) = (0, 0);
+    let mut stored_bytes = 0;
     for record in family {
         // Only a copy that is being served is known to be complete.
         let served = report.volume(record.id).filter(|served| match &served.part {
@@ -81,25 +81,19 @@ fn describe(plan: &mut Plan, family: &[&VolumeRecord], is_on: bool) -> Result<Ve
             return Err(Refusal::Impossible(message!("mirror-copy-damaged", volume = record.name, node)));
         }
         stored_bytes += outlook.stored_bytes(served);
-        needed_bytes += outlook.stored_bytes(served).max(record.limits.reserved_bytes);
     }
     let (volumes, size) =
         (Vec::from_iter(family.iter().map(|member| member.name.as_str())).join(", "), show(stored_bytes));
-    let effect = match other_pool {
+    let effect = match state.nodes().find(|(other, _)| **other != node) {
         _ if !is_on => message!("mirror-plan-off", size, node),
-        None => return Err(Refusal::Impossible(message!("mirror-other-pool-unavailable"))),
-        Some(pool) => {
-            let (node, free_bytes) = (pool.node, pool.capacity_bytes.saturating_sub(pool.used_bytes));
-            if free_bytes < needed_bytes {
-                return Err(Refusal::Impossible(message!(
-                    "mirror-no-space",
-                    size = show(needed_bytes),
-                    node,
-                    free = show(free_bytes)
-                )));
+        Some((other, _)) if plan.reports()?.has_all_pools() => match plan.shortage(None)? {
+            Some(Shortage { node, needed_bytes, free_bytes }) => {
+                let (size, free) = (show(needed_bytes), show(free_bytes));
+                return Err(Refusal::Impossible(message!("mirror-no-space", size, node, free)));
             }
-            message!("mirror-plan-on", size, node)
-        }
+            None => message!("mirror-plan-on", size, node = other),
+        },
+        _ => return Err(Refusal::Impossible(message!("mirror-other-pool-unavailable"))),
     };
     Ok(vec![message!("mirror-plan-volumes", volumes), effect, message!("mirror-plan-hosts")])
 }

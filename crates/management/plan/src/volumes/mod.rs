@@ -3,6 +3,7 @@
 pub mod adoption;
 pub mod clones;
 pub mod deletion;
+pub mod import;
 pub mod mirroring;
 pub mod placement;
 mod protection;
@@ -12,6 +13,7 @@ pub mod settings;
 use crate::{Plan, Planner, Refusal};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::deletion::RETIRED_LABEL;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
@@ -103,12 +105,13 @@ impl Planner for messages::ResizeVolumeRequest {
 
     fn plan(&self, plan: &mut Plan) -> Result<VolumeId, Refusal> {
         let record = plan.served_volume(&self.name)?;
-        check_writable(&plan.state(), &record)?;
         let size_bytes = match (self.size_bytes, self.add_bytes) {
             (size_bytes, 0) => size_bytes,
             (0, add_bytes) => record.size_bytes.saturating_add(add_bytes),
             _ => return Err(conflict("size_bytes", "add_bytes")),
         };
+        let is_shrink = self.shrink && size_bytes < record.size_bytes;
+        plan.state().check_act(&record, if is_shrink { Act::Shrink } else { Act::Grow })?;
         resize(plan, &self.name, size_bytes, self.shrink)
     }
 }
@@ -120,9 +123,7 @@ impl Planner for messages::RenameVolumeRequest {
         let new_name: VolumeName = self.new_name.parse()?;
         let record = plan.served_volume(&self.name)?;
         let name = record.name.clone();
-        if record.import.is_some() {
-            return Err(Rejection::OtherImport(name).into());
-        }
+        plan.state().check_act(&record, Act::Rename)?;
         if take_name(plan, &new_name, Command::RenameVolume { name, new_name: new_name.clone() })? {
             let message = message!("volume-renamed", volume = record.name, new_name);
             plan.log("volume-renamed", message).with("volume", new_name);
@@ -158,16 +159,15 @@ impl Planner for messages::PurgeVolumeRequest {
         let (volume, state): (VolumeName, _) = (self.name.parse()?, plan.state());
         let record =
             state.deleted_volume(&volume).ok_or_else(|| Rejection::NoDeletedVolume(volume.clone()))?;
-        let obstacle =
-            if let Some(until_ms) = state.retained(record.id).and_then(|kept| kept.protected_until_ms) {
-                message!("deleted-volume-protected", volume, until = show_seconds(until_ms))
-            } else if let Some(clone) = state.descendant_in_use(record.id) {
-                message!("deleted-volume-needed", volume, clone = clone.name)
-            } else if state.may_be_needed(record.id) {
-                message!("deleted-volume-may-be-needed", volume)
-            } else {
-                return purge(plan, record, &message!("purge-reason-request"));
-            };
+        let obstacle = if let Some(until_ms) = record.retained().and_then(|kept| kept.protected_until_ms) {
+            message!("deleted-volume-protected", volume, until = show_seconds(until_ms))
+        } else if let Some(clone) = state.descendant_in_use(record.id) {
+            message!("deleted-volume-needed", volume, clone = clone.name)
+        } else if state.may_be_needed(record.id) {
+            message!("deleted-volume-may-be-needed", volume)
+        } else {
+            return purge(plan, record, &message!("purge-reason-request"));
+        };
         Err(Refusal::Impossible(obstacle))
     }
 }
@@ -266,36 +266,11 @@ pub fn resize(plan: &mut Plan, name: &str, size_bytes: u64, may_shrink: bool) ->
 /// # Errors
 /// If it is still needed.
 pub fn purge(plan: &mut Plan, record: &VolumeRecord, reason: &Message) -> Result<Purged, Refusal> {
-    let (volume, deleted_unix_ms) = (&record.name, record.deleted_unix_ms.unwrap_or_default());
+    let (volume, deleted_unix_ms) = (&record.name, record.deleted_unix_ms().unwrap_or_default());
     if plan.apply(Command::PurgeDeletedVolume { volume: record.id, deleted_unix_ms })? {
         plan.log("volume-purged", message!("volume-purged", volume, reason)).with("volume", volume);
     }
     Ok(Purged)
-}
-
-/// Refuses if only replication may change the volume.
-///
-/// # Errors
-/// For a replica.
-pub fn check_not_replica(state: &ControlState, record: &VolumeRecord) -> Result<(), Refusal> {
-    match state.is_replica(record.id) {
-        true => Err(Refusal::Impossible(message!("volume-is-replica", volume = record.name))),
-        false => Ok(()),
-    }
-}
-
-/// Refuses to change the contents of a volume that hosts cannot write to.
-///
-/// # Errors
-/// For a replica, the export of a snapshot, or a volume that is leaving.
-pub fn check_writable(state: &ControlState, record: &VolumeRecord) -> Result<(), Refusal> {
-    if record.is_snapshot_export {
-        Err(Refusal::Impossible(message!("snapshot-export-not-writable", volume = record.name)))
-    } else if state.is_closed_by_switch(record.id) {
-        Err(Refusal::Impossible(message!("volume-closed-by-switch", volume = record.name)))
-    } else {
-        check_not_replica(state, record)
-    }
 }
 
 /// The fields of a volume's message by which hosts know it.

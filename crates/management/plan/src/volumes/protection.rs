@@ -1,11 +1,11 @@
 //! A volume's own snapshot schedules and retention window.
 
-use super::check_not_replica;
 use super::settings::{describe_window, window};
 use crate::policies::warnings;
 use crate::{Plan, Planner, Refusal};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule};
 use gemel_message::{Message, message};
@@ -21,7 +21,7 @@ impl Planner for messages::SetSnapshotScheduleRequest {
         let (record, state, volume) = (plan.volume(&self.volume)?, plan.state(), &self.volume);
         let change = match (self.schedule, self.every_seconds) {
             (Some(messages::SnapshotSchedule { every_seconds, keep, protect_seconds }), 0) => {
-                check_not_replica(&state, &record)?;
+                state.check_act(&record, Act::Protect)?;
                 ScheduleChange::Set(SnapshotSchedule { every_seconds, keep, protect_seconds })
             }
             (Some(_), _) => return Err(Refusal::Invalid(message!("schedule-request-ambiguous"))),

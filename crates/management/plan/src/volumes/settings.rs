@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 
 use super::placement::node_or_none;
-use super::{check_writable, conflict, has_copy, resize};
+use super::{conflict, resize};
 use crate::hosts::access::{missing_initiators, set_protocol};
 use crate::hosts::check_duplicates;
 use crate::policies::warnings;
 use crate::{Plan, Planner, Refusal};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::limits::VolumeLimits;
@@ -20,6 +21,7 @@ use gemel_cluster::state::tier::{self, Tier};
 use gemel_cluster::state::volume::{MIN_VOLUME_BYTES, Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, message};
+use gemel_model::impact::Shortage;
 use gemel_model::impact::{Effect, Purpose};
 use gemel_rpc::claims;
 use gemel_rpc::management::{self as messages, SetVolumeRequest};
@@ -38,7 +40,7 @@ impl Planner for SetVolumeRequest {
         }
         change(plan, &record, &request)?;
         if let Some(size_bytes) = self.size_bytes.filter(|size_bytes| *size_bytes != record.size_bytes) {
-            check_writable(&plan.state(), &record)?;
+            plan.state().check_act(&record, Act::Grow)?;
             resize(plan, &self.name, size_bytes, false)?;
         }
         Ok(record.id)
@@ -63,7 +65,9 @@ pub(super) fn change(
     for command in commands(plan, record, request)? {
         if matches!(command, Command::DescribeVolume { .. }) {
             let after = plan.state_after(&command)?;
-            if after.volume_by_id(record.id).is_some_and(|after| after.labels != record.labels)
+            if after
+                .volume_by_id(record.id)
+                .is_some_and(|after| after.shown_labels() != record.shown_labels())
                 && let Some(former) = after.former_labels_of(record, plan.facts.now_ms)
             {
                 plan.apply(Command::KeepLabels(Box::new(former)))?;
@@ -97,16 +101,14 @@ fn commands(
     let (state, volume) = (plan.state(), || record.name.clone());
     let limits = requested_limits(request, record.limits)?;
     if limits.reserved_bytes > record.limits.reserved_bytes {
-        check_reservation(plan, record, limits.reserved_bytes)?;
+        check_reservation(plan, record, limits)?;
     }
     let home = request.home.as_deref().map(node_or_none).transpose()?;
     let description = request.description.as_deref().map(|text| text.trim().to_owned());
     let is_described = description.is_some() || !request.labels.is_empty();
     let is_nvme = match request.protocol.to_ascii_lowercase().as_str() {
         "" => None,
-        known @ ("nvme" | "iscsi") => {
-            Some(known == "nvme").filter(|is_nvme| state.is_nvme(record.id) != *is_nvme)
-        }
+        known @ ("nvme" | "iscsi") => Some(known == "nvme").filter(|is_nvme| record.is_nvme != *is_nvme),
         _ => return Err(Refusal::Invalid(message!("protocol-invalid"))),
     };
     if let Some(is_nvme) = is_nvme {
@@ -137,28 +139,15 @@ fn commands(
 }
 
 /// Refuses a space reservation that the pools cannot honor in addition to those of other volumes.
-fn check_reservation(plan: &mut Plan, record: &VolumeRecord, reserved_bytes: u64) -> Result<(), Refusal> {
-    let (state, other_pool, report) = (plan.state(), plan.other_pool()?, plan.report()?);
-    let outlook = &report.outlook;
-    let unused = |other: &VolumeRecord| {
-        let reserved_bytes = if other.id == record.id { reserved_bytes } else { other.limits.reserved_bytes };
-        reserved_bytes
-            .saturating_sub(report.volume(other.id).map_or(0, |volume| outlook.stored_bytes(volume)))
-    };
-    let here = state.volumes().filter(|other| has_copy(other, &plan.node.name));
-    let needed = here.map(unused).fold(0, u64::saturating_add);
-    let check = |node: &str, free: u64| match needed > free {
-        true => {
-            let (free, needed) = (show_size(free), show_size(needed));
-            Err(Refusal::Impossible(message!("space-reservation-too-large", node, free, needed)))
-        }
-        false => Ok(()),
-    };
-    check(plan.node.name.as_str(), report.pool.capacity_bytes.saturating_sub(report.pool.used_bytes))?;
-    match other_pool {
-        _ if record.redundancy == Redundancy::Local => Ok(()),
-        Some(pool) => check(&pool.node, pool.capacity_bytes.saturating_sub(pool.used_bytes)),
-        None => Err(Refusal::Impossible(message!("space-reservation-needs-peer"))),
+fn check_reservation(plan: &mut Plan, record: &VolumeRecord, limits: VolumeLimits) -> Result<(), Refusal> {
+    let reserved = Command::SetVolumeLimits { volume: record.name.clone(), limits };
+    if let Some(Shortage { node, needed_bytes, free_bytes }) = plan.shortage(Some(reserved))? {
+        let (free, needed) = (show_size(free_bytes), show_size(needed_bytes));
+        return Err(Refusal::Impossible(message!("space-reservation-too-large", node, free, needed)));
+    }
+    match record.redundancy == Redundancy::Local || plan.reports()?.has_all_pools() {
+        true => Ok(()),
+        false => Err(Refusal::Impossible(message!("space-reservation-needs-peer"))),
     }
 }
 

@@ -40,6 +40,7 @@ pub(super) struct Follower {
     /// The volumes that may not have their size yet.
     pub(super) unfitted: RefCell<BTreeSet<VolumeId>>,
     pub(super) is_fitting: Cell<bool>,
+    pub(super) resize_failures: RefCell<gemel_node::engine::VolumeFailures>,
     /// Notified of each new state.
     pub(super) changed: tokio::sync::Notify,
     access: AccessFollower,
@@ -49,7 +50,6 @@ pub(super) struct Follower {
 
 /// What a volume was last given.
 struct Applied {
-    quota_bytes: u64,
     record: Arc<VolumeRecord>,
     label: VolumeLabel,
     settings: VolumeSettings,
@@ -68,6 +68,7 @@ impl Follower {
             pending_labels,
             unfitted,
             is_fitting,
+            resize_failures: RefCell::default(),
             changed,
             access,
             enforce,
@@ -78,9 +79,7 @@ impl Follower {
     pub(super) fn follow(self: &Rc<Self>, state: &Arc<ControlState>) {
         if self.newest.borrow().as_ref().is_none_or(|known| known.applied_index() < state.applied_index()) {
             let before = self.newest.borrow().clone();
-            let mut changed = state.changed_volumes(before.as_deref());
-            changed.extend(before.iter().flat_map(|before| VolumeSettings::changed_between(before, state)));
-            self.apply_state(state.clone(), &changed);
+            self.apply_state(state.clone(), &state.changed_volumes(before.as_deref()));
             self.changed.notify_one();
         }
     }
@@ -101,9 +100,20 @@ impl Follower {
             .pool()
             .store()
             .set_deleted(deleted.chain(state.tombstones().map(|(id, _)| id)).collect());
-        let migrating = state.migrations().iter().filter(|(_, migration)| migration.is_active());
-        self.volumes.pool().store().set_known_migrations(migrating.map(|(id, _)| *id).collect());
-        self.follow_compression(&state);
+        let store = self.volumes.pool().store();
+        store.set_known_migrations(state.active_migrations().map(|(record, _)| record.id).collect());
+        let compress = |state: &ControlState, id| state.volume_by_id(id)?.compress;
+        for id in changed.iter().copied() {
+            match (
+                self.newest.borrow().as_ref().and_then(|before| compress(before, id)),
+                compress(&state, id),
+            ) {
+                (before, now) if before == now => {}
+                (_, None) => store.set_compression(id, Compression::Never),
+                (_, Some(false)) => store.set_compression(id, Compression::Formerly),
+                (_, Some(true)) => store.set_compression(id, Compression::On),
+            }
+        }
         self.volumes.follow_group_rollbacks(&state);
         for id in changed.iter().filter(|id| state.volume_by_id(**id).is_none()) {
             self.applied.borrow_mut().remove(id);
@@ -126,21 +136,6 @@ impl Follower {
             });
         }
         self.fit_in_background();
-    }
-
-    fn follow_compression(&self, state: &ControlState) {
-        let (before, now, pool) = (self.newest.borrow(), state.compressed_volumes(), self.volumes.pool());
-        let before = before.as_deref().map(ControlState::compressed_volumes);
-        if before != Some(now) {
-            before
-                .into_iter()
-                .flatten()
-                .for_each(|(id, _)| pool.store().set_compression(*id, Compression::Never));
-            for (id, is_on) in now {
-                pool.store()
-                    .set_compression(*id, if *is_on { Compression::On } else { Compression::Formerly });
-            }
-        }
     }
 
     /// Follows the states of a quorum until it has ended.
@@ -195,15 +190,10 @@ impl Follower {
         let is_served = self.volumes.get(record.id).is_some();
         let mut applied = self.applied.borrow_mut();
         let before = applied.get(&record.id);
-        let (settings, quota_bytes) = (VolumeSettings::of(state, record), state.quota_in_effect(record));
-        if before.is_some_and(|before| {
-            before.is_served == is_served
-                && before.record == *record
-                && before.settings == settings
-                && before.quota_bytes == quota_bytes
-        }) {
+        if before.is_some_and(|before| before.is_served == is_served && before.record == *record) {
             return false;
         }
+        let settings = VolumeSettings::of(record);
         let shape = |record: &VolumeRecord| (record.size_bytes, record.epoch, record.revision);
         if record.primary == self.node && before.is_none_or(|before| shape(&before.record) != shape(record)) {
             self.unfitted.borrow_mut().insert(record.id);
@@ -218,10 +208,7 @@ impl Follower {
             _ => is_served,
         };
         let new_label = is_new.then(|| (spec.label.clone(), settings.clone()));
-        applied.insert(
-            record.id,
-            Applied { record: record.clone(), label: spec.label, settings, is_served, quota_bytes },
-        );
+        applied.insert(record.id, Applied { record: record.clone(), label: spec.label, settings, is_served });
         new_label.map(|label| self.pending_labels.borrow_mut().insert(record.id, label)).is_some()
     }
 }

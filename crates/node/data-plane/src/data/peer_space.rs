@@ -75,7 +75,7 @@ pub(super) async fn exchange(
 /// Also returns the unused reservations of the local volumes. The other node does not enforce them, so they are reported as used.
 fn unmirrored_usage(pool: &DiskPool, state: &ControlState, own: &NodeName) -> (UnmirroredUsage, u64) {
     let is_in_use = |record: &VolumeRecord| {
-        !record.is_deleted() || state.is_held(record.id) || state.descendant_in_use(record.id).is_some()
+        !record.is_deleted() || record.is_held() || state.descendant_in_use(record.id).is_some()
     };
     let local =
         state.volumes_of(VolumeKind::Local).filter(|record| record.primary == *own && is_in_use(record));

@@ -28,8 +28,8 @@ use gemel_store_api::source::ForeignDisk;
 pub(super) struct Reconciler {
     events: EventReporter,
     has_reported: Cell<bool>,
-    /// With the time of the last attempt.
-    failures: RefCell<BTreeMap<VolumeId, (Message, Instant)>>,
+    /// With the time of the last attempt, and whether that was to free the volume.
+    failures: RefCell<BTreeMap<VolumeId, (Message, Instant, bool)>>,
 }
 
 /// The work of one pass.
@@ -47,13 +47,13 @@ impl Reconciler {
     }
 
     pub(super) fn failures(&self) -> VolumeFailures {
-        self.failures.borrow().iter().map(|(id, (reason, _))| (*id, reason.clone())).collect()
+        self.failures.borrow().iter().map(|(id, (reason, ..))| (*id, reason.clone())).collect()
     }
 
     /// Returns whether the reason is a new one.
-    fn note_failure(&self, id: VolumeId, reason: Message) -> bool {
-        let before = self.failures.borrow_mut().insert(id, (reason.clone(), Instant::now()));
-        before.is_none_or(|(before, _)| before != reason)
+    fn note_failure(&self, id: VolumeId, reason: Message, is_freeing: bool) -> bool {
+        let before = self.failures.borrow_mut().insert(id, (reason.clone(), Instant::now(), is_freeing));
+        before.is_none_or(|(before, ..)| before != reason)
     }
 }
 
@@ -139,8 +139,8 @@ impl DataThread {
         let mut to_open =
             Vec::from_iter(state.volumes_of(VolumeKind::Local).filter(is_closed).map(|record| record.id));
         let mut failures = self.reconciler.failures.borrow_mut();
-        failures.retain(|id, _| to_free.contains(id) || to_open.contains(id));
-        let is_ready = |id: &VolumeId| failures.get(id).is_none_or(|(_, at)| at.elapsed() >= RETRY_DELAY);
+        failures.retain(|id, (.., is_freeing)| if *is_freeing { &to_free } else { &to_open }.contains(id));
+        let is_ready = |id: &VolumeId| failures.get(id).is_none_or(|(_, at, _)| at.elapsed() >= RETRY_DELAY);
         to_free.retain(is_ready);
         to_open.retain(is_ready);
         let is_report_due = state.takes_pool_reports() && (is_awaited || !self.reconciler.has_reported.get());
@@ -179,7 +179,7 @@ impl DataThread {
         for id in volumes {
             match self.close_and_free(id).await {
                 Ok(()) => freed.push(id),
-                Err(error) => _ = self.reconciler.note_failure(id, error.to_message()),
+                Err(error) => _ = self.reconciler.note_failure(id, error.to_message(), true),
             }
         }
         if !freed.is_empty() {
@@ -212,7 +212,7 @@ impl DataThread {
     async fn open_alone(&self, id: VolumeId) {
         match self.open(&[id]).await.pop() {
             None => _ = self.reconciler.failures.borrow_mut().remove(&id),
-            Some((volume, error)) if self.reconciler.note_failure(id, error.clone()) => {
+            Some((volume, error)) if self.reconciler.note_failure(id, error.clone(), false) => {
                 self.reconciler.events.log_error(
                     "volume-offline",
                     message!("volume-open-failed", volume, error),
@@ -231,7 +231,7 @@ impl DataThread {
             state.pace(kind.on(own.map_or(1, |(_, node)| node.portal_group_tag), run))
         });
         for volume in self.volumes.rolling_back() {
-            if let Some((mark, cursor)) = state.saved_rollback(volume.id()) {
+            if let Some((mark, cursor)) = state.volume_by_id(volume.id()).and_then(|record| record.rollback) {
                 volume.resume_rollback(mark, cursor);
             }
             let Some(status) = volume.rollback_status() else { continue };

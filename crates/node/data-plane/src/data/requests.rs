@@ -140,6 +140,7 @@ impl DataThread {
             pool: self.pool.report(),
             performance: self.pool.performance(),
             failures: self.reconciler.failures(),
+            resize_failures: self.follower.resize_failures.borrow().clone(),
             ..EngineReport::default()
         };
         if let ReportScope::One(id) = scope {

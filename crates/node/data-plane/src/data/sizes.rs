@@ -3,7 +3,6 @@
 //! Guarantees: hosts see a size only after the pool has stored it in the label. Data beyond a volume's end is freed only if
 //! its record says that it was shrunk, or for a growth.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -63,15 +62,16 @@ impl Follower {
         }
         let follower = self.clone();
         gemel_threads::spawn_local(async move {
-            let mut reported = BTreeSet::new();
             while !follower.unfitted.borrow().is_empty() {
                 for id in follower.unfitted.take() {
-                    match follower.fit(id).await {
+                    let fitted = follower.fit(id).await;
+                    follower.resize_failures.borrow_mut().remove(&id);
+                    match fitted {
                         Ok(true) => continue,
-                        Err(error) if reported.insert(id) => {
-                            tracing::warn!(volume = id.0, %error, "cannot resize the volume; trying again");
+                        Ok(false) => {}
+                        Err(error) => {
+                            follower.resize_failures.borrow_mut().extend([(id, error.to_message())])
                         }
-                        _ => {}
                     }
                     follower.unfitted.borrow_mut().insert(id);
                 }

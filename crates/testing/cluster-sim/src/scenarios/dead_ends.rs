@@ -37,7 +37,7 @@ fn a_migration_ends_after_any_loss() {
         for loss in OF_SITE.into_iter().chain([Loss::Source, Loss::Area]) {
             run(phase, loss, async |cluster| {
                 cluster.source.held_from.set(Some(phase));
-                reach(cluster, |state| state.migrations()[&VOLUME].phase == phase).await;
+                reach(cluster, |state| state.migration(VOLUME).unwrap().phase == phase).await;
                 VOLUME
             });
         }
@@ -50,7 +50,7 @@ fn a_node_that_is_behind_gets_the_rest_from_the_other_when_the_source_is_lost() 
         cluster.source.bad_blocks.replace(UNTOUCHED.start..UNTOUCHED.start + 1);
         lose_replica(cluster).await;
         reach(cluster, |state| {
-            state.migrations()[&VOLUME].positions.values().any(|position| position.block == SIZE_BLOCKS)
+            state.migration(VOLUME).unwrap().positions.values().any(|position| position.block == SIZE_BLOCKS)
         })
         .await;
         cluster.source.is_away.set(true);
@@ -193,7 +193,7 @@ fn a_former_copy_is_freed_after_any_loss_that_leaves_it() {
                 .into(),
             )
             .await;
-            reach(cluster, |state| !state.former_replicas().is_empty()).await;
+            reach(cluster, |state| state.volumes().any(|record| record.former_replica.is_some())).await;
             VOLUME
         });
     }
@@ -283,7 +283,7 @@ async fn follow_advice(cluster: &Rc<Cluster>, is_disk_lost: bool) -> u64 {
     let (mut announced, mut boards) = (0, [(); 2].map(|()| Board::default()));
     for round in 0..60 {
         pass(cluster, 100).await;
-        let migration = cluster.newest_state.borrow().migrations()[&VOLUME].clone();
+        let migration = cluster.newest_state.borrow().migration(VOLUME).unwrap().clone();
         let decision = match alerts(cluster, &mut boards).first().copied().unwrap_or_default() {
             _ if jobs().is_empty() && !has_work_in_data_plane(cluster) => return announced,
             // A shrink waits for a replacement, unless it is cancelled.

@@ -19,7 +19,7 @@ fn migrating<F: Future<Output = ()>>(held_from: Phase, run: impl FnOnce(Rc<Clust
 }
 
 fn migration(cluster: &Cluster) -> Migration {
-    cluster.newest_state.borrow().migrations()[&VOLUME].clone()
+    cluster.newest_state.borrow().migration(VOLUME).unwrap().clone()
 }
 
 async fn read(cluster: &Cluster, node: usize, blocks: std::ops::Range<u64>) -> Result<(), StoreError> {

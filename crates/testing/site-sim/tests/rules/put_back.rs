@@ -151,3 +151,28 @@ fn objects_are_put_back_as_they_were_read() {
     }
     assert_eq!(send(&operator, "PATCH", "volumes/db", Some(&json!({ "primary": "b" }))).0, 400);
 }
+
+#[test]
+fn of_two_conditional_requests_on_both_nodes_one_succeeds() {
+    let platform = Platform::start(&[]);
+    let token = Platform::token(&platform.pair, "admin", &["--role", "administrator"]);
+    platform.wait_until_in_sync();
+    for round in 0..5 {
+        let path = "/api/v1/volumes/demo";
+        let mut client = platform.pair.console("a").script(&token);
+        client.headers.push(("Cache-Control".to_owned(), "no-cache".to_owned()));
+        let head = client.ask("GET", path, None).head;
+        let tag = head.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap();
+        let mut statuses = std::thread::scope(|scope| {
+            let threads = ["a", "b"].map(|node| {
+                let mut client = platform.pair.console(node).script(&token);
+                client.headers.push(("If-Match".to_owned(), tag.to_owned()));
+                let body = json!({ "description": format!("{node} {round}") });
+                scope.spawn(move || client.json("PATCH", path, Some(&body)).0)
+            });
+            threads.map(|thread| thread.join().unwrap())
+        });
+        statuses.sort();
+        assert_eq!(statuses, [200, 412]);
+    }
+}

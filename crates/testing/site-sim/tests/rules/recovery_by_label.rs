@@ -13,6 +13,14 @@ pub fn by_label(node: &Service, command: &str) -> Vec<Value> {
     run(node, &format!("replication {command} --label platform=pve --confirm platform=pve"))
 }
 
+/// The plan that the dry run of a promotion prints. It fails while disks are missing, as the promotion would.
+fn planned(third: &Service) -> Value {
+    let output = third.gemel(&["replication", "promote", "--label", "platform=pve", "--dry-run", "--json"]);
+    let plan: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(plan["missing_disks"] == 0 || !output.status.success(), "{plan}");
+    plan
+}
+
 /// Creates a disk. The second part of its name is its machine.
 pub fn create(node: &Service, name: &str, seed: u64) {
     node.fill(name, &noise(seed, 1 << 20));
@@ -43,7 +51,7 @@ pub fn disks(node: &Service) -> Vec<(String, Vec<u8>)> {
 
 pub fn wait_for_plan(third: &Service, expected: &str) {
     wait_until(expected, || {
-        let plan = by_label(third, "promote --dry-run").remove(0);
+        let plan = planned(third);
         let states = |machine: &Value| {
             let disks = machine["disks"].as_array().unwrap().iter();
             Vec::from_iter(disks.map(|disk| disk["state"].as_str().unwrap())).join(" ")
@@ -233,9 +241,7 @@ fn a_rehearsal_fails_for_a_disk_that_is_no_longer_replicated() {
     wait_for_plan(&third, "ready, ready");
     run(&campus, "policy detach far --label platform=pve");
     run(&campus, "replication remove vm-2-a");
-    wait_until("the third site knows", || {
-        by_label(&third, "promote --dry-run")[0].to_string().contains("stopped")
-    });
+    wait_until("the third site knows", || planned(&third).to_string().contains("stopped"));
     let failed = third.gemel(&["replication", "rehearse", "--label", "platform=pve"]);
     assert_eq!(failed.status.code(), Some(65));
     assert!(String::from_utf8_lossy(&failed.stdout).contains("Missing: vm-2-a"));
@@ -286,7 +292,7 @@ fn a_large_group_arrives_at_one_instant() {
     protect(&campus);
     assert!(crate::support::cluster::holds_within(std::time::Duration::from_secs(240), || {
         std::thread::sleep(std::time::Duration::from_secs(1));
-        let plan = by_label(&third, "promote --dry-run").remove(0);
+        let plan = planned(&third);
         plan["missing_disks"] == 0 && plan["machines"][0]["disks"].as_array().map(Vec::len) == Some(250)
     }));
     assert_eq!(run(&campus, "replication list vm-1-last").len(), 250);

@@ -1,6 +1,7 @@
 //! Access lists, host groups and CHAP.
 
 use super::*;
+use crate::name::HostGroupName;
 
 #[test]
 fn access_is_by_list_and_opening_to_everyone_is_reported() {

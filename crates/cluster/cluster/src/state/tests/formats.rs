@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
+
 use super::*;
 
 #[test]
@@ -46,6 +48,7 @@ fn made_from(mut state: ControlState, log: &str, incarnation: u64) -> ControlSta
 }
 
 fn check_read(fixture: &[u8], state: &ControlState) {
+    assert_eq!(ControlState::decode(&state.encode()).unwrap(), *state);
     assert_eq!(
         ControlState::decode(fixture).unwrap(),
         *state,
@@ -236,6 +239,25 @@ fn format_24_is_still_read() {
         ControlState::in_format(23).check_format(&last),
         Err(Rejection::NewerFormat { needed: 24, present: 23 })
     );
+}
+
+/// Members that run 1.1.0 read the snapshots that this one writes. That release wrote these fixtures.
+#[test]
+fn states_are_written_in_their_layout_until_the_format_is_raised() {
+    for fixture in [
+        include_str!("../fixtures/state-21.json"),
+        include_str!("../fixtures/state-22-upgraded.json"),
+        include_str!("../fixtures/state-23.json"),
+    ] {
+        let written = ControlState::decode(fixture.as_bytes()).unwrap().encode();
+        let [written, mut stored] =
+            [&written, fixture.as_bytes()].map(|text| serde_json::from_slice::<Value>(text).unwrap());
+        // An empty table may be left out here.
+        if let Some(Value::Object(third_site)) = stored.pointer_mut("/deferred/third_site") {
+            third_site.retain(|key, table| key != "histories" || *table != serde_json::json!({}));
+        }
+        assert_eq!(written, stored);
+    }
 }
 
 /// Members that run 1.1.0 read the log that this one writes.

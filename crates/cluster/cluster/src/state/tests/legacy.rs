@@ -85,7 +85,7 @@ fn replication_records_only_what_its_format_has() {
         });
         let swap = Command::Replicate(replication::ReplicationCommand::Swap(changes.collect()));
         state.apply(state.applied_index + 1, swap).unwrap();
-        let has_history = !state.work.third_site.histories.is_empty();
+        let has_history = state.volumes().any(|record| record.role_history != Default::default());
         assert_eq!((!state.catalogs.is_empty(), has_history), (format >= 22, format >= 23), "{format}");
     }
 }

@@ -116,7 +116,7 @@ fn at_the_limit_of_volumes_a_new_one_purges_none() {
         (machine.state.volumes.get(&VolumeId(1)).unwrap().clone(), crate::state::volume::MAX_VOLUMES);
     for id in (2..=limit as u32).map(VolumeId) {
         let name = format!("v{}", id.0).parse().unwrap();
-        let record = VolumeRecord { id, name, deleted_unix_ms: None, ..(*deleted).clone() };
+        let record = VolumeRecord { id, name, deletion: None, ..(*deleted).clone() };
         machine.state.volumes.insert(id, record.into());
     }
     machine.state.last_volume_id = limit as u32;

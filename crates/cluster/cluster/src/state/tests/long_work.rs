@@ -24,7 +24,7 @@ fn a_rollback_cursor_does_not_outlive_acknowledged_writes() {
         forced_unix_ms: 9,
     });
     assert!(machine.apply(save).is_err());
-    assert_eq!(machine.state.saved_rollback(VolumeId(1)), None);
+    assert_eq!(machine.record("x").rollback, None);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn a_clone_of_compressed_data_is_listed_from_format_22() {
         for command in commands {
             machine.must(command);
         }
-        assert_eq!(machine.state.compressed_volumes().get(&VolumeId(2)), is_upgraded.then_some(&false));
+        assert_eq!(machine.state.volume_by_id(VolumeId(2)).unwrap().compress, is_upgraded.then_some(false));
     }
 }
 
@@ -60,10 +60,10 @@ fn stored_settings_are_restored_and_bounded() {
     for command in settings.clone().commands(&machine.state, &"x".parse().unwrap()) {
         machine.must(command);
     }
-    assert_eq!(VolumeSettings::of(&machine.state, machine.record("x")), settings);
+    assert_eq!(VolumeSettings::of(machine.record("x")), settings);
     let labels = (0..15).map(|key| (key.to_string(), "€".repeat(128))).collect();
     machine.must(Command::DescribeVolume { volume: "x".parse().unwrap(), description: None, labels });
-    let stored = serde_json::to_string(&VolumeSettings::of(&machine.state, machine.record("x"))).unwrap();
+    let stored = serde_json::to_string(&VolumeSettings::of(machine.record("x"))).unwrap();
     assert!(stored.len() <= 2800 && stored.contains("ward"), "{stored}");
 }
 
@@ -88,7 +88,7 @@ fn a_migration_keeps_no_secret_after_its_end() {
         let position = Position { block: 1 << 18, ..from };
         machine.must(MigrationCommand::Advance { volume, node: node.clone(), phase, position }.into());
     }
-    let ended = &machine.state.migrations()[&volume];
+    let ended = machine.state.migration(volume).unwrap();
     assert!(!ended.is_active() && ended.settings.chap.is_none() && ended.settings.mutual_chap.is_none());
 }
 
@@ -134,7 +134,13 @@ fn a_deleted_claim_leaves_its_cuts() {
     assert!(machine.state.joins_cuts(machine.record("x")));
     let labels = [(crate::state::deletion::RETIRED_LABEL.to_owned(), "true".to_owned())].into();
     machine.must(Command::DescribeVolume { volume: "x".parse().unwrap(), description: None, labels });
-    assert!(!machine.state.joins_cuts(machine.record("x")));
+    let record = machine.record("x").clone();
+    assert!(!machine.state.joins_cuts(&record));
+    assert_eq!((record.labels.len(), record.shown_labels().len()), (0, 1), "a clone copies the labels");
+    machine.state.format.0 = 23;
+    let stored = String::from_utf8(machine.state.encode()).unwrap();
+    assert!(stored.contains(r#""labels":{"csi.gemel.io/deleted":"true"}"#), "{stored}");
+    assert_eq!(ControlState::decode(stored.as_bytes()).unwrap(), machine.state);
 }
 
 fn served() -> Machine {

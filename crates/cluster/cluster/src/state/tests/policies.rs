@@ -55,13 +55,11 @@ fn no_way_of_losing_a_policy_shortens_the_window() {
             let (state, record) = (&machine.state, machine.state.volume_by_id(id).unwrap());
             longest = longest.max(state.retention_of(record));
             assert_eq!(state.window_in_effect(record), longest, "seed {seed}");
-            let former = state.former_policies().get(&id).cloned().unwrap_or_default();
-            losses += usize::from(former.window.is_some());
+            losses += usize::from(record.former_policies.window.is_some());
         }
         assert_eq!(ControlState::decode(&machine.state.encode()).unwrap(), machine.state);
-        let mut restored = with_volume();
-        machine.state.policy_commands().for_each(|command| _ = restored.must(command));
-        assert_eq!(restored.state.former_policies(), machine.state.former_policies());
+        let former = |state: &ControlState| state.volume_by_id(id).unwrap().former_policies.clone();
+        assert_eq!(former(&machine.state.for_backup()), former(&machine.state));
     }
     assert!(losses > 100, "{losses}");
 }

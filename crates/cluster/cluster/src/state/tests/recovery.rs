@@ -10,7 +10,7 @@ const ID: VolumeId = VolumeId(1);
 fn restored(redundancy: Redundancy) -> Machine {
     let mut machine = Machine::with_nodes(&["a", "b"]);
     machine.must(create("x", 1 << 30, redundancy, "a"));
-    machine.state = machine.state.restored();
+    machine.state = machine.state.restored([]).unwrap();
     machine
 }
 
@@ -139,7 +139,7 @@ fn a_new_pool_begins_its_part_of_a_migration_again() {
     machine.must(MigrationCommand::Advance { volume: ID, node, phase: Phase::Copying, position }.into());
     let kept = [1, 1, 2].map(|pool| {
         report(&mut machine, "b", &Inventory { pool: ClusterUuid([pool; 16]), ..inventory(None) });
-        machine.state.migrations()[&ID].positions.len()
+        machine.state.migration(ID).unwrap().positions.len()
     });
     assert_eq!(kept, [1, 1, 0]);
 }

@@ -250,11 +250,8 @@ fn compression_is_set_by_volume_or_for_new_ones_and_remembered() {
     assert_eq!(machine.must(set(Some("old"), false)), Outcome::Unchanged);
     machine.must(set(None, true));
     machine.must(create("new", 1 << 30, Redundancy::Local, "a"));
-    let (old, new) = (machine.record("old").id, machine.record("new").id);
-    assert_eq!([old, new].map(|id| machine.state.is_compressed(id)), [false, true]);
+    assert_eq!(["old", "new"].map(|name| machine.record(name).compress), [None, Some(true)]);
     machine.must(set(Some("new"), false));
-    assert_eq!(*machine.state.compressed_volumes(), [(new, false)].into());
-    let restoring = Vec::from_iter(machine.state.compression_commands());
-    assert_eq!(restoring, [set(Some("new"), true), set(Some("new"), false), set(None, true)]);
+    assert_eq!(machine.record("new").compress, Some(false));
     assert_eq!(ControlState::decode(&machine.state.encode()).unwrap(), machine.state);
 }

@@ -4,7 +4,6 @@
 //! keeps its busiest pairs of host and volume and adds up the others, so both take at most about 30 MiB.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
 use super::Hosts;
 use crate::control::{Refusal, now_ms};
@@ -32,18 +31,12 @@ struct Sample {
 }
 
 impl Hosts {
-    /// Takes a sample every second, until the task is cancelled.
-    pub(crate) async fn sample_load(&self) {
-        let mut ticks = tokio::time::interval(Duration::from_secs(1));
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-        loop {
-            let missed_seconds = ticks.tick().await.elapsed().as_secs();
-            let load =
-                self.data_plane.ask(|reply| Request::Sessions(true, reply)).await.unwrap_or_default().load;
-            let mut history = self.load_history.lock();
-            history.skip(missed_seconds);
-            history.push(load);
-        }
+    /// Takes the sample of this second.
+    pub(crate) async fn sample_load(&self, missed_seconds: u32) {
+        let load = self.data_plane.ask(|reply| Request::Sessions(true, reply)).await.unwrap_or_default().load;
+        let mut history = self.load_history.lock();
+        history.skip(missed_seconds.into());
+        history.push(load);
     }
 
     /// The load through this node.

@@ -24,12 +24,7 @@ impl<'a> Reach<'a> {
             let name = if is_nvme { state.subsystem_name(owner) } else { state.shared_target_name(owner) };
             let name = name.filter(|name| names.contains(name.as_str()))?;
             let records = target.luns().filter_map(|(_, id)| state.volume_by_id(id));
-            Some((
-                name,
-                records
-                    .filter(|record| !record.is_deleted() && state.is_nvme(record.id) == is_nvme)
-                    .collect(),
-            ))
+            Some((name, records.filter(|record| !record.is_deleted() && record.is_nvme == is_nvme).collect()))
         });
         Self { state, volumes: own.chain(shared).collect() }
     }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use self::allowance::Allowance;
+pub(super) use self::resumption::UndoImports;
 use super::Refusal;
 use super::core::Core;
 use super::data_plane::DataPlane;
@@ -28,12 +29,11 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::import::{Import, ImportPhase};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_jobs::{Job, JobKind};
-use gemel_message::{Message, ToMessage, message};
+use gemel_message::message;
 use gemel_node::engine::Runs;
 use gemel_node::engine::{FillData, RangeQuery, Request};
-use gemel_node::importing::{import_id, resumable, saved_name, unfinished};
+use gemel_node::importing::{import_id, resumable, saved_name};
 use gemel_rpc::management::WriteVolumeRequest;
-use gemel_rpc::size::show as show_size;
 use gemel_volume::snapshot::SnapshotKind;
 
 /// Imports and exports of volume contents.
@@ -56,13 +56,11 @@ struct Progress {
     streams: BTreeMap<VolumeId, Job>,
     /// The volumes whose last import an administrator has cancelled.
     cancelled: BTreeSet<VolumeId>,
-    /// Since when each interrupted import has waited to be resumed.
-    waiting: BTreeMap<(VolumeId, u32), Instant>,
-    /// Why an abandoned import could not be undone.
-    failures: BTreeMap<VolumeId, Message>,
+    /// The imports that the runner is undoing.
+    undoing: BTreeSet<u32>,
 }
 
-/// An import of this process. When it is dropped unfinished, [`Imports::finish_abandoned_imports`] undoes it.
+/// An import of this process. When it is dropped unfinished, the runner undoes it.
 struct Transaction {
     imports: Arc<Imports>,
     volume: VolumeId,
@@ -161,26 +159,6 @@ impl Imports {
         }
     }
 
-    /// Undoes and cleans up recorded imports that no call is working on, for the volumes that this node serves.
-    pub(crate) async fn finish_abandoned_imports(&self) -> Result<(), Refusal> {
-        let on_record: Vec<(VolumeId, u32)> = self.core.look(|state| {
-            let own = state.live_volumes().filter(|record| record.primary == self.core.node);
-            own.filter_map(|record| Some((record.id, record.import?.id))).collect()
-        });
-        let mut failures = BTreeMap::new();
-        self.progress.lock().waiting.retain(|import, _| on_record.contains(import));
-        for (volume, id) in on_record {
-            if self.claim_abandoned(volume, id) {
-                if let Err(refusal) = self.finish_import(volume, id).await {
-                    failures.insert(volume, refusal.to_message());
-                }
-                self.progress.lock().running.remove(&id);
-            }
-        }
-        self.progress.lock().failures = failures;
-        Ok(())
-    }
-
     /// Takes an import that has stopped writing through its remaining phases.
     async fn finish_import(&self, volume: VolumeId, id: u32) -> Result<(), Refusal> {
         loop {
@@ -268,49 +246,6 @@ impl Imports {
         Ok(has_changes)
     }
 
-    /// Refuses to replace a volume's contents if there is no space to restore them: a rollback writes them a second
-    /// time.
-    async fn check_space_to_undo(
-        &self,
-        volume: VolumeId,
-        name: &VolumeName,
-        allowance: &Allowance,
-    ) -> Result<(), Refusal> {
-        let began = Instant::now();
-        while self.check_free_space(volume, name, allowance).await.is_err() {
-            if began.elapsed() >= BRIEF_WAIT || !self.data_plane.free_by_compression(1).await {
-                return self.check_free_space(volume, name, allowance).await;
-            }
-            tokio::time::sleep(PERIOD / 10).await;
-        }
-        Ok(())
-    }
-
-    async fn check_free_space(
-        &self,
-        volume: VolumeId,
-        name: &VolumeName,
-        allowance: &Allowance,
-    ) -> Result<(), Refusal> {
-        let report = self.data_plane.report().await?;
-        let (plain, stored) = report.volume(volume).map_or((0, 0), |volume| {
-            (volume.used_bytes, volume.used_bytes.min(report.outlook.stored_bytes(volume)))
-        });
-        let quota = self.volumes.quotas(&report).into_iter().find(|quota| quota.volume == volume);
-        let in_quota = quota.map_or(u64::MAX, |quota| quota.quota_bytes.saturating_sub(quota.used_bytes));
-        let in_pool = report.pool.capacity_bytes.saturating_sub(report.pool.used_bytes);
-        let (needed, free) =
-            if plain > in_quota { (plain, in_quota.min(in_pool)) } else { (stored, in_pool) };
-        if needed <= free {
-            let allowed = allowance.of(volume, stored..=stored).await;
-            return allowed.map(drop).map_err(|losses| {
-                Refusal::Impossible(message!("import-undo-would-lose", volume = name, losses))
-            });
-        }
-        let (needed, free) = (show_size(needed), show_size(free));
-        Err(Refusal::Impossible(message!("import-undo-needs-space", volume = name, needed, free)))
-    }
-
     async fn delete_snapshots_of_import(
         &self,
         volume: VolumeId,
@@ -333,14 +268,9 @@ impl Imports {
             let import = record.import?;
             let (id, is_committed) =
                 (JobKind::Import.of(record.id, import.id.into()), import.phase != ImportPhase::Writing);
-            let waits = progress.waiting.contains_key(&(record.id, import.id)) && !is_committed;
-            let reason = progress
-                .failures
-                .get(&record.id)
-                .cloned()
-                .or_else(|| waits.then(|| unfinished(&record.name)));
+            let failure = self.core.progress.failure(resumption::undo_job(record.id, import));
             Some(Job {
-                wait: reason.map(Into::into),
+                wait: failure.map(|wait| wait.reason.into()),
                 is_committed,
                 ..Job::new(id, &record.name, if is_committed { "finishing" } else { "copying" })
             })
@@ -356,13 +286,6 @@ impl Imports {
             .set_import(volume, Some(import), Some(Import { phase: ImportPhase::Aborted, ..import }))
             .await;
         aborted.inspect_err(|_| _ = self.progress.lock().cancelled.remove(&volume))
-    }
-
-    /// The imports that no call works on, each with the error of the last attempt to undo it.
-    pub(super) fn abandoned(&self) -> BTreeMap<VolumeId, Option<Message>> {
-        let progress = self.progress.lock();
-        let failed = progress.failures.iter().map(|(id, error)| (*id, Some(error.clone())));
-        progress.waiting.keys().map(|(id, _)| (*id, None)).chain(failed).collect()
     }
 
     async fn set_import(

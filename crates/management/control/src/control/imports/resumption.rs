@@ -3,15 +3,20 @@
 //! No cursor is stored: the client compares the volume with its image.
 
 use std::sync::Arc;
-use std::time::Instant;
 
+use super::Progress;
 use super::{Imports, Transaction, retry_briefly};
 use crate::control::Refusal;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
-use gemel_node::importing::{resumable, saved_name, unfinished};
+use gemel_cluster::state::import::Import;
+use gemel_cluster::state::{ControlState, VolumeKind};
+use gemel_jobs::{Due, JobId, JobKind, Remedy, Stepped, Steps, Turn, Wait};
+use gemel_message::{Message, ToMessage};
+use gemel_node::importing::{check_snapshot, may_resume, resumable, saved_name};
 use gemel_rpc::management::WriteVolumeRequest;
 use gemel_volume::snapshot::SnapshotKind;
+use std::collections::BTreeMap;
 
 impl Imports {
     /// Takes over the volume's interrupted import, if it has one. Only a stream that replaces all contents may do so.
@@ -27,13 +32,14 @@ impl Imports {
         })
         .await;
         let Some(import) = found() else { return Ok(None) };
-        let is_allowed = first.atomic && first.clear && (import.is_new_volume || !first.is_new_volume);
-        if !is_allowed || !self.progress.lock().running.insert(import.id) {
-            return Err(Refusal::Impossible(unfinished(name)));
+        let is_free = |progress: &mut Progress| {
+            !progress.undoing.contains(&import.id) && progress.running.insert(import.id)
+        };
+        if !may_resume(import, first) || !is_free(&mut self.progress.lock()) {
+            return Err(Refusal::Impossible(self.unfinished(volume)));
         }
         let (transaction, saved) =
             (Transaction { imports: self.clone(), volume, import }, saved_name(import));
-        self.progress.lock().waiting.remove(&(volume, import.id));
         let listed = self.snapshots.list(volume, name).await?;
         // Without the snapshot nothing was written.
         if !import.is_new_volume && !listed.iter().any(|snapshot| snapshot.record.name == saved) {
@@ -42,14 +48,56 @@ impl Imports {
         Ok(Some(transaction))
     }
 
-    /// Marks an import as running, unless it is running already or waits to be resumed. Returns whether it did.
-    pub(super) fn claim_abandoned(&self, volume: VolumeId, id: u32) -> bool {
-        let wait = self.core.look(|state| resumable(state, volume)).map(|(_, wait)| wait);
-        let mut progress = self.progress.lock();
-        !progress.running.contains(&id)
-            && wait.is_none_or(|wait| {
-                progress.waiting.entry((volume, id)).or_insert_with(Instant::now).elapsed() >= wait
-            })
-            && progress.running.insert(id)
+    /// The imports that no call works on, each with the error of the last attempt to undo it.
+    pub(in crate::control) fn abandoned(&self) -> BTreeMap<VolumeId, Option<Message>> {
+        let failed = UndoImports(self).due(&self.core.state()).into_iter().filter_map(|due| {
+            let Wait { reason, remedy } = self.core.progress.failure(due.id)?;
+            Some((due.id.volume(), (remedy != Remedy::None).then_some(reason)))
+        });
+        failed.collect()
     }
+
+    fn unfinished(&self, volume: VolumeId) -> Message {
+        self.core.look(|state| check_snapshot(state, volume, "")).err().unwrap_or_default()
+    }
+}
+
+/// Undoes and cleans up the imports that no call is working on, for the volumes that this node serves.
+pub(in crate::control) struct UndoImports<'a>(pub &'a Imports);
+
+impl Steps for UndoImports<'_> {
+    /// The import's ID.
+    type Pass = u32;
+
+    fn due(&self, state: &ControlState) -> Vec<Due<u32>> {
+        let progress = self.0.progress.lock();
+        let own = state
+            .volumes_of(VolumeKind::Imported)
+            .filter(|record| record.primary == self.0.core.node && !record.is_deleted());
+        own.filter_map(|record| {
+            let import = record.import.filter(|import| !progress.running.contains(&import.id))?;
+            Some(Due { id: undo_job(record.id, import), pass: import.id, from: Default::default(), rank: 0 })
+        })
+        .collect()
+    }
+
+    async fn step(&self, &id: &u32, turn: Turn) -> Result<Stepped, Wait> {
+        let (imports, volume) = (self.0, turn.id.volume());
+        if imports.core.look(|state| resumable(state, volume)).is_some_and(|(_, wait)| turn.age < wait) {
+            return Err(Remedy::None.because(imports.unfinished(volume)));
+        }
+        let is_free =
+            |progress: &mut Progress| !progress.running.contains(&id) && progress.undoing.insert(id);
+        if is_free(&mut imports.progress.lock()) {
+            let finished = imports.finish_import(volume, id).await;
+            imports.progress.lock().undoing.remove(&id);
+            finished.map_err(|refusal| refusal.to_message())?;
+        }
+        Ok(Stepped::Idle)
+    }
+}
+
+/// It differs from the job of the import's stream, whose pause must not hold it up.
+pub(super) fn undo_job(volume: VolumeId, import: Import) -> JobId {
+    JobKind::Import.of(volume, 1 << 32 | u64::from(import.id))
 }

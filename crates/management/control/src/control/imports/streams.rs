@@ -20,6 +20,7 @@ use crate::control::Refusal;
 use crate::control::status;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Act;
 use gemel_jobs::{Job, JobId, JobKind, STALL};
 use gemel_message::{Message, message};
 use gemel_node::engine::Runs;
@@ -27,6 +28,7 @@ use gemel_node::engine::View;
 use gemel_node::engine::{
     EngineError, EngineHandle, FillData, RangeQuery, RangeQueryResult, Request, VolumeSnapshot,
 };
+use gemel_plan::volumes::import::{is_only_resumption, nothing_to_resume};
 use gemel_rpc::images::{CLEARS_LATER, KEEP_PREVIOUS, OUTLASTS_CLIENT, OUTLASTS_NODE, SKIPS_UNREADABLE};
 use gemel_rpc::management as messages;
 use gemel_rpc::management::Allocation;
@@ -133,8 +135,7 @@ impl Imports {
         Ok(true)
     }
 
-    /// Starts writing `pieces` to a volume that this node serves, with the options in `first`. No host may be logged in
-    /// to the volume.
+    /// Starts writing `pieces` to a volume that this node serves, with the options in `first`, whose plan has gone ahead.
     pub async fn write_volume(
         self: &Arc<Self>,
         first: WriteVolumeRequest,
@@ -143,21 +144,11 @@ impl Imports {
     ) -> Result<ResponseStream<WriteVolumeResponse>, Refusal> {
         let name: VolumeName = first.volume.parse()?;
         let (id, size_bytes) = self.core.find(&name)?;
-        self.core.check_writable(&name)?;
-        let sessions = self.data_plane.report().await?.volume(id).map_or(0, |volume| volume.sessions);
-        refuse_in_use(&name, sessions)?;
-        self.core.end_formatting(&name).await?;
         let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
-        let transaction = if let Some(resumed) = self.take_over((id, &name), &first).await? {
-            resumed
-        } else {
-            if first.atomic && first.is_new_volume && first.zeros == CLEARS_LATER {
-                return Err(Refusal::Impossible(message!("import-nothing-to-resume", volume = name)));
-            }
-            if first.atomic && first.clear {
-                self.check_space_to_undo(id, &name, &allowance).await?;
-            }
-            Transaction::begin(self, (id, &name), &first).await?
+        let transaction = match self.take_over((id, &name), &first).await? {
+            Some(resumed) => resumed,
+            None if is_only_resumption(&first) => return Err(nothing_to_resume(&name)),
+            None => Transaction::begin(self, (id, &name), &first).await?,
         };
         let job = JobKind::Import.of(id, transaction.import.id.into());
         // A client sends nothing while it reads zeros.
@@ -223,14 +214,6 @@ impl Imports {
     }
 }
 
-/// Refuses if hosts are logged in to a volume whose contents are about to be replaced or deleted.
-pub fn refuse_in_use(name: &VolumeName, sessions: u64) -> Result<(), Refusal> {
-    match sessions {
-        0 => Ok(()),
-        _ => Err(Refusal::Impossible(message!("volume-has-sessions", volume = name, sessions))),
-    }
-}
-
 /// Tells the caller to retry if the volume is temporarily not served, but not if the snapshot is gone.
 pub(super) fn refusal(error: EngineError) -> Refusal {
     match error {
@@ -248,7 +231,7 @@ pub(super) fn refusal(error: EngineError) -> Refusal {
 fn with_source(state: &gemel_cluster::state::ControlState, id: VolumeId, failure: Refusal) -> Refusal {
     use gemel_message::ToMessage;
     let is_offline = failure.to_message() == StoreError::Offline.to_message();
-    match state.volume_by_id(id).filter(|record| is_offline && !state.has_all_data(record)) {
+    match state.volume_by_id(id).filter(|record| is_offline && !state.allows(record, Act::ReadAll)) {
         Some(record) => Refusal::Broken(message!("stream-source-unavailable", volume = record.name)),
         None => failure,
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::Jobs;
 use crate::control::core::{has_copy, mirrored};
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_cluster::state::Act;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_jobs::{Job, JobKind, Remedy, STALL, Wait, detach, group_rollback, migration, unmirror};
@@ -41,7 +42,7 @@ impl Jobs {
                             Remedy::FreeSpace.because(message!("stall-no-space"))
                         }
                         SnapshotError::Store(StoreError::Offline)
-                            if !report.pool.offline && !state.has_all_data(record) =>
+                            if !report.pool.offline && !state.allows(record, Act::ReadAll) =>
                         {
                             message!("stream-source-unavailable", volume = record.name).into()
                         }
@@ -248,14 +249,13 @@ impl Jobs {
             |is_cancelled: bool| (if is_cancelled { "cancelled" } else { "done" }, Message::default());
         let failed = ("failed", message!("job-left-problems"));
         let ending = self.core.ending(kind, subject);
-        let is_migrated = kind == JobKind::Migration && !state.migrations().get(&record?.id)?.is_active();
+        let is_migrated = kind == JobKind::Migration && !record?.migration.as_ref()?.is_active();
         let (word, reason) = match kind {
             JobKind::Import if record.is_none() => unless(ending? != "done"),
             _ if kind <= JobKind::GroupRollback && record?.is_deleted() && !is_migrated => unless(true),
             JobKind::Migration => {
                 match state
-                    .migrations()
-                    .get(&record?.id)
+                    .migration(record?.id)
                     .filter(|migration| !migration.is_active())?
                     .unreadable_blocks
                 {
@@ -269,9 +269,7 @@ impl Jobs {
                 id = Some(kind.of(record?.id, started_ms));
                 if is_clean == Some(false) { failed } else { unless(is_clean.is_none()) }
             }
-            JobKind::Unmirror => {
-                (!state.former_replicas().contains_key(&record?.id)).then(|| unless(false))?
-            }
+            JobKind::Unmirror => record?.former_replica.is_none().then(|| unless(false))?,
             JobKind::GroupRollback => {
                 let number = ending?.parse().ok()?;
                 unless(state.ending_of(number)? != &gemel_cluster::state::group::Ending::Done)

@@ -104,7 +104,10 @@ impl Jobs {
         for (volume, RollbackStatus { epoch, mark, cursor, .. }) in
             served.filter_map(|served| Some((served.id, served.rollback?)))
         {
-            if cursor > 0 && self.core.state().saved_rollback(volume) < Some((mark, cursor)) {
+            if cursor > 0
+                && self.core.state().volume_by_id(volume).and_then(|record| record.rollback)
+                    < Some((mark, cursor))
+            {
                 let save = Command::SaveRollback { volume, expected_epoch: epoch, mark, cursor };
                 outcome = outcome.and(self.core.change(save).await.map(drop));
             }

@@ -46,7 +46,7 @@ impl Migrations {
     pub(crate) fn without_source(&self) -> BTreeSet<VolumeId> {
         let (state, sources) = (self.core.state(), self.sources.lock());
         let lacks = |id: &VolumeId| {
-            let Some((record, migration)) = state.volume_by_id(*id).zip(state.migrations().get(id)) else {
+            let Some((record, migration)) = state.volume_by_id(*id).zip(state.migration(*id)) else {
                 return false;
             };
             let source =
@@ -60,11 +60,7 @@ impl Migrations {
 
     pub(super) fn report_end(&self, id: VolumeId) {
         let state = self.core.state();
-        if state
-            .migrations()
-            .get(&id)
-            .is_some_and(|migration| migration.accepts_changes && !migration.is_active())
-        {
+        if state.migration(id).is_some_and(|migration| migration.accepts_changes && !migration.is_active()) {
             // Nothing has shown yet that both nodes have copied the same.
             self.verifications.queue(&state, id);
         }
@@ -156,7 +152,7 @@ fn remaining_reader<'a>(state: &'a ControlState, ended: &Migration) -> Option<&'
 }
 
 fn in_use(state: &ControlState) -> impl Iterator<Item = (&VolumeRecord, &Migration)> {
-    state.migrations().iter().filter_map(|(id, migration)| Some((used_record(state, *id)?, migration)))
+    state.migrations().filter_map(|(record, migration)| Some((used_record(state, record.id)?, migration)))
 }
 
 fn used_record(state: &ControlState, id: VolumeId) -> Option<&VolumeRecord> {

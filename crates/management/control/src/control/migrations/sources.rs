@@ -121,8 +121,7 @@ impl Migrations {
             Refusal::Impossible(message!("migration-source-not-here"))
         });
         let own = state
-            .migrations()
-            .get(&volume)
+            .migration(volume)
             .filter(|migration| request.blocks <= MAX_READ_BLOCKS && blocks.end <= migration.blocks());
         let settings = &own.ok_or_else(unavailable)?.settings;
         let source =
@@ -160,10 +159,7 @@ impl Migrations {
     pub(crate) fn condition(&self, volume: VolumeId) -> Condition {
         let (state, sources) = (self.core.state(), self.sources.lock());
         let is_current = |attached: &&Attached| {
-            state
-                .migrations()
-                .get(&volume)
-                .is_some_and(|now| now.settings.identity == attached.settings.identity)
+            state.migration(volume).is_some_and(|now| now.settings.identity == attached.settings.identity)
         };
         let Some(own) = sources.get(&volume).filter(is_current) else { return Condition::Opening };
         match own.source.as_ref().map(Source::condition) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Policies;
 use gemel_base::clocks::{Clocks, ExpiryCutoff};
 use gemel_cluster::state::Command;
+use gemel_cluster::state::VolumeKind;
 use gemel_cluster::state::former_policy::FormerPolicies;
 use gemel_cluster::state::policy::PolicyCommand;
 use gemel_cluster::state::volume::VolumeRecord;
@@ -19,16 +20,15 @@ impl Policies {
             .repeat(INTERVAL, async || {
                 let (state, mut commands) = (self.core.state(), Vec::new());
                 let is_own = |record: &VolumeRecord| {
-                    record.primary == self.core.node && !record.is_deleted() && !state.is_replica(record.id)
+                    record.primary == self.core.node && !record.is_deleted() && !record.is_replica()
                 };
-                for (id, former) in state.former_policies() {
-                    if !state.volume_by_id(*id).is_some_and(is_own) {
-                        continue;
-                    }
+                for record in state.volumes_of(VolumeKind::FormerlyProtected).filter(|record| is_own(record))
+                {
+                    let former = &record.former_policies;
                     let next = advanced(former.clone(), &mut past, self.snapshots.clocks());
                     if next != *former {
                         commands.push(Command::Policies(PolicyCommand::ReplaceFormer {
-                            volume: *id,
+                            volume: record.id,
                             expected: former.clone(),
                             next,
                         }));

@@ -9,11 +9,10 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
-use futures::stream::FuturesUnordered;
 use jiff::tz::TimeZone;
 
 use super::Policies;
-use crate::control::retention::jobs::{MAX_DELAY, Pacer, backoff, is_late, run_for_a_tick};
+use crate::control::retention::delays::{MAX_DELAY, backoff, is_late};
 use crate::control::snapshots::{Snapshots, is_on_schedule};
 use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::ExpiryCutoff;
@@ -84,17 +83,15 @@ impl Policies {
     /// Carries out the schedules, until the task is cancelled. `take_group` takes a group snapshot with a mark.
     pub async fn follow_schedules(
         &self,
+        runner: gemel_jobs::Runner<'_>,
         take_group: impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<(), Refusal>,
     ) {
-        let (pacer, mut progress) = (Pacer::new(), Progress::new());
-        let mut jobs = FuturesUnordered::new();
-        loop {
-            let ended: Vec<Progress> = run_for_a_tick(&mut jobs).await;
+        let mut progress = Progress::new();
+        let due = |ended: Vec<Progress>| {
             progress.extend(ended.into_iter().flatten());
-            for job in self.due_jobs(&mut progress) {
-                jobs.push(pacer.run(self.follow_group(job, &take_group)));
-            }
-        }
+            self.due_jobs(&mut progress).into_iter().map(|job| self.follow_group(job, &take_group)).collect()
+        };
+        runner.fan_out(due).await;
     }
 
     /// Finds the work that is due and not running yet, and reports what has failed or is late.
@@ -157,7 +154,7 @@ impl Policies {
         };
         groups_of(state, policy)
             .into_iter()
-            .map(|records| records.into_iter().filter(|record| is_on_schedule(record)).collect())
+            .map(|records| records.into_iter().filter(|record| is_on_schedule(state, record)).collect())
             .map(group)
             .filter(|group| !group.own.is_empty())
             .map(Rc::new)
@@ -290,7 +287,7 @@ impl Policies {
         let state = self.core.state();
         state.volume_by_id(id).zip(state.policies().get(&turn.policy)).is_some_and(|(record, policy)| {
             !record.is_deleted()
-                && is_on_schedule(record)
+                && is_on_schedule(&state, record)
                 && policy.covers(record)
                 && policy.rules.schedules.contains(&turn.schedule)
         })

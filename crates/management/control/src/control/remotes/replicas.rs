@@ -113,8 +113,7 @@ impl Remotes {
         let quota_bytes = state.remote(remote)?.policy.quota_bytes;
         let is_at_quota = quota_bytes > 0
             && used_bytes(&state, remote, &*self.data_plane.report().await?) + wanted_bytes > quota_bytes;
-        let replicas =
-            self.volumes.purgeable(&state).filter(|record| state.is_replica(record.id) && !is_at_quota);
+        let replicas = self.volumes.purgeable(&state).filter(|record| record.is_replica() && !is_at_quota);
         let bytes = |record: &VolumeRecord| {
             report.volume(record.id).map_or(0, |served| report.outlook.stored_bytes(served))
         };

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
-use tokio::time::{MissedTickBehavior, timeout};
+use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use super::TICK;
@@ -20,6 +20,7 @@ use crate::control::{Refusal, now_ms};
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_node::engine::Request;
@@ -59,7 +60,7 @@ struct Member {
     interval_ms: u64,
     /// The leader's time at the last cut for which the volume was due, if it took part.
     taken_ms: Option<u64>,
-    is_being_imported: bool,
+    is_partial: bool,
 }
 
 impl Cuts {
@@ -76,14 +77,12 @@ impl Cuts {
     }
 
     /// Runs until the task is cancelled.
-    pub(crate) async fn run(&self, others: Option<PeerClients>) {
-        let (mut ticks, mut client) = (tokio::time::interval(TICK), None);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
+    pub(crate) async fn run(&self, runner: &gemel_jobs::Runner<'_>, others: Option<PeerClients>) {
+        let mut client = None;
+        let cut = async |_| {
             let is_led = self.plan.lock().led.is_some_and(|led| led.elapsed() < TICK * 3 / 2);
             if is_led || self.plan.lock().members.is_empty() {
-                continue;
+                return;
             }
             let connected = match (others.as_ref().zip(self.follower()), client.take()) {
                 (Some((others, node)), None) => {
@@ -96,7 +95,8 @@ impl Cuts {
                 // This fails only during a shutdown.
                 None => drop(self.cut(now_ms(), None).await),
             }
-        }
+        };
+        runner.each_second(cut).await;
     }
 
     /// Takes this node's cut, after that of the leader.
@@ -127,7 +127,7 @@ impl Cuts {
         let is_own = |record: &VolumeRecord| record.primary == self.core.node && is_member(&state, record);
         self.plan.lock().members.retain(|id, member| {
             let record = state.volume_by_id(*id);
-            member.is_being_imported = record.is_some_and(VolumeRecord::is_being_imported);
+            member.is_partial = record.is_some_and(|record| !state.allows(record, Act::Capture));
             record.is_some_and(is_own)
         });
         let cut = self.plan.lock().cut(time_ms, answer);
@@ -176,13 +176,13 @@ impl Plan {
 impl Member {
     fn is_due(&self, time_ms: u64) -> bool {
         let is_later = |taken_ms: u64| taken_ms / self.interval_ms != time_ms / self.interval_ms;
-        !self.is_being_imported
+        !self.is_partial
             && (Duration::from_millis(self.interval_ms) <= TICK || self.taken_ms.is_none_or(is_later))
     }
 }
 
 fn is_member(state: &ControlState, record: &VolumeRecord) -> bool {
-    !record.is_deleted() && !state.is_replica(record.id) && state.window_in_effect(record).is_some()
+    !record.is_deleted() && !record.is_replica() && state.window_in_effect(record).is_some()
 }
 
 /// Short enough not to miss the next cut.

@@ -9,7 +9,7 @@
 //! during its resync. When space is low, a window is thinned, and then shortened, before anything else gives way.
 
 mod cuts;
-pub(super) mod jobs;
+pub(super) mod delays;
 pub(super) mod schedules;
 mod window;
 
@@ -29,7 +29,8 @@ use gemel_base::clocks::Clocks;
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::retention::RetentionSeconds;
+use gemel_cluster::state::Act;
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::conditions::WindowFault;
@@ -69,7 +70,7 @@ struct VolumeWindow {
     /// The other node is not in sync.
     is_behind: bool,
     /// Its contents are not worth a recovery point.
-    is_being_imported: bool,
+    is_partial: bool,
     quota_bytes: u64,
 }
 
@@ -107,14 +108,8 @@ impl Retention {
                     seen_windows = state.live_volumes().filter(has_had_one).map(|record| record.id).collect();
                     state
                         .live_volumes()
-                        .filter(|record| record.primary == self.core.node && !state.is_replica(record.id))
-                        .map(|record| {
-                            VolumeWindow::new(
-                                record,
-                                state.window_in_effect(record),
-                                state.quota_in_effect(record),
-                            )
-                        })
+                        .filter(|record| record.primary == self.core.node && !record.is_replica())
+                        .map(|record| VolumeWindow::new(state, record))
                         .collect()
                 });
                 all_progress.retain(|id, _| all.binary_search_by_key(id, |kept| kept.id).is_ok());
@@ -214,7 +209,7 @@ impl Retention {
 
     /// Takes a recovery point if one is due, and makes room if there is none.
     async fn take_recovery_point(&self, kept: &VolumeWindow, progress: &mut Progress, clocks: Clocks) {
-        let is_due = !kept.is_being_imported && progress.is_point_due(clocks, kept.interval_ms);
+        let is_due = !kept.is_partial && progress.is_point_due(clocks, kept.interval_ms);
         // On its own, a volume takes only the first point of a window, and those that the cuts could not.
         let is_in_cuts = self.cuts.plan(kept.id, progress.interval_ms(clocks, kept.interval_ms + SLACK_MS));
         let (due_ms, cloned) =
@@ -354,8 +349,8 @@ impl Retention {
 }
 
 impl VolumeWindow {
-    fn new(record: &VolumeRecord, window: Option<RetentionSeconds>, quota_bytes: u64) -> Self {
-        let window_ms = window.map_or(0, |seconds| u64::from(seconds.get()) * 1000);
+    fn new(state: &ControlState, record: &VolumeRecord) -> Self {
+        let window_ms = state.window_in_effect(record).map_or(0, |seconds| u64::from(seconds.get()) * 1000);
         let interval_ms = recovery_point_interval_seconds(window_ms / 1000) * 1000 - SLACK_MS;
         Self {
             id: record.id,
@@ -364,8 +359,8 @@ impl VolumeWindow {
             interval_ms,
             is_mirrored: record.redundancy == Redundancy::Mirrored,
             is_behind: record.redundancy == Redundancy::Mirrored && record.in_sync.len() < 2,
-            is_being_imported: record.is_being_imported(),
-            quota_bytes,
+            is_partial: !state.allows(record, Act::Capture),
+            quota_bytes: record.quota_in_effect(),
         }
     }
 }

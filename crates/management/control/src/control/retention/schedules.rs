@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use futures::stream::FuturesUnordered;
-
 use super::Retention;
-use super::jobs::{Pacer, backoff, is_late, run_for_a_tick};
+use super::delays::{backoff, is_late};
 use crate::control::snapshots::{Snapshots, is_on_schedule};
 use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::{Clocks, ExpiryCutoff};
@@ -49,19 +47,15 @@ impl ScheduleState {
 
 impl Retention {
     /// Takes the scheduled snapshots of the volumes that this node serves, until the task is cancelled.
-    pub(crate) async fn keep_schedules(&self) {
+    pub(crate) async fn keep_schedules(&self, runner: &gemel_jobs::Runner<'_>) {
         let mut all: BTreeMap<VolumeId, ScheduleState> = BTreeMap::new();
-        let pacer = Pacer::new();
-        let mut jobs = FuturesUnordered::new();
-        loop {
-            let ended: Vec<(VolumeId, ScheduleState)> = run_for_a_tick(&mut jobs).await;
+        let due = |ended: Vec<(VolumeId, ScheduleState)>| {
             all.extend(ended);
             let scheduled: Vec<(VolumeId, VolumeName, SnapshotSchedules)> = self.core.look(|state| {
                 let own = state
                     .live_volumes()
-                    .filter(|record| record.primary == self.core.node && is_on_schedule(record));
-                let scheduled = own
-                    .filter(|record| !record.snapshot_schedules.is_empty() && !state.is_replica(record.id));
+                    .filter(|record| record.primary == self.core.node && is_on_schedule(state, record));
+                let scheduled = own.filter(|record| !record.snapshot_schedules.is_empty());
                 scheduled
                     .map(|record| (record.id, record.name.clone(), record.snapshot_schedules.clone()))
                     .collect()
@@ -70,7 +64,7 @@ impl Retention {
                 followed.is_running
                     || scheduled.binary_search_by_key(id, |(scheduled, ..)| *scheduled).is_ok()
             });
-            let mut troubles = Vec::new();
+            let (mut troubles, mut jobs) = (Vec::new(), Vec::new());
             for (id, volume, schedules) in scheduled {
                 let followed = all.entry(id).or_default();
                 troubles.extend(followed.trouble(&volume));
@@ -79,7 +73,7 @@ impl Retention {
                 if !followed.is_running && !is_early {
                     followed.schedules = schedules;
                     followed.due_since.get_or_insert_with(Instant::now);
-                    jobs.push(pacer.run(self.follow_volume(id, volume, followed.clone())));
+                    jobs.push(self.follow_volume(id, volume, followed.clone()));
                     followed.is_running = true;
                 }
             }
@@ -87,7 +81,9 @@ impl Retention {
                 .first()
                 .map(|reason| message!("status-schedules-failed", reason, count = troubles.len()));
             self.core.events.last_errors().set(Attempt::FollowSchedules, "", error);
-        }
+            jobs
+        };
+        runner.fan_out(due).await;
     }
 
     /// Does one volume's work, and notes when more is due.

@@ -20,6 +20,7 @@ use gemel_base::sync::Mutex;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::ListedSnapshot;
+use gemel_cluster::state::Act;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
@@ -168,7 +169,7 @@ impl Snapshots {
         let id = wanted.volume;
         // An import may have begun since the plan.
         let taking = self.taking.read().await;
-        let end_import = importing::ending_by_rollback(&self.core.state(), id, &volume, &wanted.record.name)
+        let end_import = importing::ending_by_rollback(&self.core.state(), id, &wanted.record.name)
             .map_err(Refusal::Impossible)?;
         let (listed, stem) =
             (self.list_stored(id, &volume).await?, format!("before-rollback-{}", show_seconds(now_ms())));
@@ -258,7 +259,6 @@ impl Snapshots {
         record: SnapshotRecord,
     ) -> Result<VolumeSnapshot, Refusal> {
         let _taking = self.taking.read().await;
-        self.core.check_not_replica(volume)?;
         importing::check_snapshot(&self.core.state(), id, &record.name).map_err(Refusal::Impossible)?;
         let name = record.name.clone();
         let taken =
@@ -453,9 +453,9 @@ pub(super) fn refusal(volume: &VolumeName, name: &str, error: EngineError) -> Re
     }
 }
 
-/// Whether schedules take snapshots of a volume. No host changes one that is retired or being imported.
-pub(super) fn is_on_schedule(record: &VolumeRecord) -> bool {
-    !record.is_retired() && !record.is_being_imported()
+/// Whether schedules take snapshots of a volume. No host changes one that is retired.
+pub(super) fn is_on_schedule(state: &ControlState, record: &VolumeRecord) -> bool {
+    !record.is_retired() && state.allows(record, Act::Capture)
 }
 
 /// How long a list waits for the snapshots' space.

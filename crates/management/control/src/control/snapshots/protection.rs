@@ -56,10 +56,19 @@ impl Snapshots {
     }
 
     /// Saves the protection clock periodically, and warns when the system clock runs ahead of it.
-    pub(crate) async fn keep_clock(&self) {
-        let mut reported_behind_ms = 0;
-        loop {
+    pub(crate) async fn keep_clock(&self, runner: &gemel_jobs::Runner<'_>) {
+        let (mut reported_behind_ms, mut saved) = (0, None::<(u64, u64)>);
+        let keep = async || {
             let behind_ms = self.clock.lag_ms(now_ms(), clock_ms());
+            // A protection that follows a jump of the system clock counts from the reading that notices the jump, so that
+            // reading is saved soon.
+            let is_current = |(at_ms, lag_ms): (u64, u64)| {
+                Duration::from_millis(clock_ms() - at_ms) < SAVE_PERIOD && lag_ms.abs_diff(behind_ms) <= 1000
+            };
+            if saved.is_some_and(is_current) {
+                return;
+            }
+            saved = Some((clock_ms(), behind_ms));
             if behind_ms > reported_behind_ms + CLOCK_WARNING_MS {
                 let hours = behind_ms / 3_600_000;
                 let message = message!("protection-clock-behind", node = self.core.node, hours);
@@ -69,22 +78,13 @@ impl Snapshots {
                 reported_behind_ms = 0;
             }
             let clock = self.clock.clone();
-            match tokio::task::spawn_blocking(move || clock.save()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "cannot save the snapshot protection clock"),
-                Err(_) => return,
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || clock.save()).await {
+                tracing::warn!(%error, "cannot save the snapshot protection clock");
             }
             // A failure is retried on the next pass. The timeout keeps the clock going if the data plane hangs.
             let _ = tokio::time::timeout(SAVE_PERIOD, self.drop_set_aside()).await;
-            // A protection that follows a jump of the system clock counts from the reading that notices the jump, so that
-            // reading is taken and saved soon.
-            for _ in 0..SAVE_PERIOD.as_secs() {
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                if self.clock.lag_ms(now_ms(), clock_ms()).abs_diff(behind_ms) > 1000 {
-                    break;
-                }
-            }
-        }
+        };
+        runner.repeat(Duration::from_secs(1), keep).await;
     }
 
     /// Drops the snapshots that are set aside on this node and no longer protected.

@@ -4,6 +4,7 @@ use super::{Snapshots, refusal};
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Act;
 use gemel_message::message;
 use gemel_node::engine::NewPoint;
 use gemel_node::engine::{Request, VolumeSnapshot};
@@ -52,8 +53,9 @@ impl Snapshots {
         };
         let cloned = self.cloned_snapshots(id);
         let origins = [cloned.as_slice(), &[origin]].concat();
-        let is_whole =
-            self.core.look(|state| state.volume_by_id(id).is_some_and(|record| !record.is_being_imported()));
+        let is_whole = self
+            .core
+            .look(|state| state.volume_by_id(id).is_some_and(|record| state.allows(record, Act::Capture)));
         if is_whole && points.iter().all(|point| origins.contains(&point.version)) {
             // A primary that has just begun must first judge the window by the clones that exist.
             for cloned in [cloned, origins] {

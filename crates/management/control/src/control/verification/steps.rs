@@ -71,14 +71,7 @@ impl gemel_jobs::verification::Verifier for Verifier<'_> {
     /// Logs the result and saves it at once, unless it was in the background and has found nothing.
     async fn report_finished(&self, volume: VolumeId, own: &Verification) {
         let (Ok(record), events) = (self.all.record(volume), &self.all.core.events) else { return };
-        if self
-            .all
-            .core
-            .state()
-            .migrations()
-            .get(&volume)
-            .is_some_and(|migration| migration.has_left_errors())
-        {
+        if self.all.core.state().migration(volume).is_some_and(|migration| migration.has_left_errors()) {
             let damage = self.all.data_plane.outlook_in_time().await.unwrap_or_default().damage.clone();
             let is_only_in_snapshots = damage
                 .iter()

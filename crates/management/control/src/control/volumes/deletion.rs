@@ -47,10 +47,9 @@ impl Volumes {
     }
 
     /// Purges deleted volumes when their day is over or their space is needed, until the task is cancelled.
-    pub(crate) async fn expire_deleted_volumes(&self) {
+    pub(crate) async fn expire_deleted_volumes(&self, runner: &gemel_jobs::Runner<'_>) {
         let mut checked_at = Instant::now();
-        loop {
-            let changed = self.core.changed();
+        let expire = async || {
             let is_any = self.core.state().disposable_volumes().next().is_some();
             let mut outcome = if is_any { self.reclaim_space().await } else { Ok(()) };
             if checked_at.elapsed() >= EXPIRY_INTERVAL {
@@ -62,25 +61,22 @@ impl Volumes {
                 tokio::time::sleep(EXPIRY_INTERVAL).await;
             }
             tokio::time::sleep(SPACE_INTERVAL).await;
-            if !is_any {
-                // A deletion is noticed at once.
-                let _ = tokio::time::timeout(EXPIRY_INTERVAL, changed).await;
-            }
-        }
+            if is_any { Duration::ZERO } else { EXPIRY_INTERVAL }
+        };
+        runner.on_change(expire).await;
     }
 
     async fn purge_expired(&self) -> Result<(), Refusal> {
         let crowded = self.core.look(crowded_volumes);
-        let is_expired = |state: &ControlState, record: &VolumeRecord| {
-            let expires_ms = purge_ms(state, record).filter(|_| !crowded.contains(&record.id));
-            let deleted_ms = record.deleted_unix_ms.unwrap_or_default();
+        let is_expired = |record: &VolumeRecord| {
+            let expires_ms = purge_ms(record).filter(|_| !crowded.contains(&record.id));
+            let deleted_ms = record.deleted_unix_ms().unwrap_or_default();
             self.snapshots.time_since(deleted_ms)
                 >= expires_ms.unwrap_or(deleted_ms.saturating_add(KEEP_DELETED_MS))
         };
         let due: Vec<VolumeRecord> = self.core.look(|state| {
-            let expired = self
-                .purgeable(state)
-                .filter(|record| state.is_purge_deferred(record.id) || is_expired(state, record));
+            let expired =
+                self.purgeable(state).filter(|record| record.is_purge_deferred() || is_expired(record));
             let mut due: BTreeSet<_> = expired.map(|record| record.id).collect();
             // Purging a volume takes its deleted clones with it, whose day may not be over. They have higher numbers.
             let records = Vec::from_iter(state.volumes());

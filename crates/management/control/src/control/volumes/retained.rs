@@ -19,16 +19,16 @@ impl Volumes {
     pub(crate) async fn free_kept_volumes(&self, started: &mut BTreeSet<VolumeId>) -> Result<(), Refusal> {
         let state = self.core.state();
         for record in state.retained_volumes().filter(|record| record.primary == self.core.node) {
-            if let Err(error) = self.end_hold(&state, record).await {
+            if let Err(error) = self.end_hold(record).await {
                 tracing::debug!(volume = %record.name, %error, "the deleted volume is still held");
             }
         }
         self.detach_last_clone(started).await
     }
 
-    async fn end_hold(&self, state: &ControlState, record: &VolumeRecord) -> Result<(), Refusal> {
-        let (volume, deleted_unix_ms) = (record.id, record.deleted_unix_ms.unwrap_or_default());
-        let retained = state.retained(volume).unwrap_or_default();
+    async fn end_hold(&self, record: &VolumeRecord) -> Result<(), Refusal> {
+        let (volume, deleted_unix_ms) = (record.id, record.deleted_unix_ms().unwrap_or_default());
+        let retained = record.retained().unwrap_or_default();
         // The snapshots' records decide, but the other node may have set some aside.
         let time_ms = match record.forks.is_empty() {
             true => now_ms(),
@@ -109,7 +109,7 @@ fn last_clones(state: &ControlState) -> Vec<(&VolumeRecord, Vec<&VolumeRecord>)>
         *clone_counts.entry(origin.volume).or_default() += 1;
     }
     let is_freed = |volume: &&VolumeRecord| {
-        volume.is_deleted() && !state.is_held(volume.id) && clone_counts.get(&volume.id) == Some(&1)
+        volume.is_deleted() && !volume.is_held() && clone_counts.get(&volume.id) == Some(&1)
     };
     state
         .volumes_of(VolumeKind::Clone)

@@ -72,7 +72,7 @@ impl Mirrored {
             let saved = self.save_coverage(id, &Coverage::through(Version::default())).await;
             saved.inspect_err(|_| links.borrow_mut().forget(id))?;
         }
-        if links.borrow().must_unlink(state, record, &self.own) {
+        if links.borrow().must_unlink(record, &self.own) {
             store.unlink_source(id).await.map_err(|error| error.to_message())?;
         }
         Ok(())

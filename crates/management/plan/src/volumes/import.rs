@@ -1,0 +1,86 @@
+//! The beginning of an import, which the first message of its stream describes.
+
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Act;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::message;
+use gemel_model::impact::{Change, Purpose, Verdict};
+use gemel_node::importing::{may_resume, resumable};
+use gemel_rpc::images::CLEARS_LATER;
+use gemel_rpc::management::WriteVolumeRequest;
+use gemel_rpc::size::show;
+
+use crate::snapshots::await_imports;
+use crate::{Plan, Planner, Refusal, named_losses};
+
+impl Planner for WriteVolumeRequest {
+    const PURPOSE: Purpose = Purpose::RESTORES;
+    const IS_ORDERED: bool = false;
+    type Outcome = ();
+
+    fn plan(&self, plan: &mut Plan) -> Result<(), Refusal> {
+        let (record, state) = (plan.volume(&self.volume)?, plan.state());
+        state.check_act(&record, Act::Import)?;
+        refuse_in_use(&record.name, plan.sessions([record.id].into())?.remove(&record.id).unwrap_or(0))?;
+        if !resumable(&state, record.id).is_some_and(|(import, _)| may_resume(import, self)) {
+            await_imports(plan, [&*record])?;
+            state.check_act(&record, Act::Capture)?;
+            if is_only_resumption(self) {
+                return Err(nothing_to_resume(&record.name));
+            }
+            if self.atomic && self.clear {
+                reserve_undo(plan, &record)?;
+            }
+        }
+        plan.end_formatting(&record.name)?;
+        plan.discard(record.id, message!("impact-contents-overwritten", volume = record.name));
+        plan.act(None);
+        Ok(())
+    }
+}
+
+/// Refuses to replace a volume's contents if there is no space to restore them: a rollback writes them a second time.
+fn reserve_undo(plan: &mut Plan, record: &VolumeRecord) -> Result<(), Refusal> {
+    let (facts, volume) = (plan.reports()?, &record.name);
+    let (plain_bytes, stored_bytes) = facts.current_bytes(record);
+    let growth = Change::Grow(vec![(record.id, stored_bytes)]);
+    let in_quota =
+        Some(facts.quota_left(record)).filter(|free| *free < plain_bytes).map(|free| (plain_bytes, free));
+    if let Some((needed, free)) =
+        in_quota.or(facts.shortage(&growth)?.map(|short| (short.needed_bytes, short.free_bytes)))
+    {
+        return Err(Refusal::Impossible(message!(
+            "import-undo-needs-space",
+            volume,
+            needed = show(needed),
+            free = show(free)
+        )));
+    }
+    let mut losses = facts.impact(&growth)?;
+    losses.retain(|consequence| Purpose::RESTORES.verdict(consequence) == Verdict::Stops);
+    let named = named_losses(losses.iter().map(|loss| loss.message(None)));
+    losses
+        .into_iter()
+        .for_each(|loss| plan.object(loss, message!("import-undo-would-lose", volume, losses = named)));
+    Ok(())
+}
+
+/// Whether a stream may only continue an import, because its caller has not confirmed overwriting the volume.
+pub fn is_only_resumption(first: &WriteVolumeRequest) -> bool {
+    first.atomic && first.is_new_volume && first.zeros == CLEARS_LATER
+}
+
+pub fn nothing_to_resume(volume: &VolumeName) -> Refusal {
+    Refusal::Impossible(message!("import-nothing-to-resume", volume))
+}
+
+/// Refuses if hosts are logged in to a volume whose contents are about to be replaced.
+///
+/// # Errors
+/// With their number.
+pub fn refuse_in_use(name: &VolumeName, sessions: u64) -> Result<(), Refusal> {
+    match sessions {
+        0 => Ok(()),
+        _ => Err(Refusal::Impossible(message!("volume-has-sessions", volume = name, sessions))),
+    }
+}
