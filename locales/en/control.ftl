@@ -599,3 +599,4 @@ alert-test-no-recipients = no alert recipients are configured: add one with `gem
 impact-contents-overwritten = volume { $volume }: its contents are overwritten
 condition-outdated = nothing was changed, because other changes keep overtaking the check of the condition: try again
 resize-pending = volume { $volume } is offline, and gets its new size when it is served again
+pool-space-unknown = cannot check the free space on node { $node }: try again when its pool is online

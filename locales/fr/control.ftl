@@ -599,3 +599,4 @@ alert-test-no-recipients = aucun destinataire d’alertes n’est configuré : e
 impact-contents-overwritten = volume { $volume } : son contenu est remplacé
 condition-outdated = rien n’a été modifié, car d’autres modifications devancent sans cesse la vérification de la condition : réessayez
 resize-pending = le volume { $volume } est hors ligne et prendra sa nouvelle taille quand il sera de nouveau servi
+pool-space-unknown = impossible de vérifier l’espace libre sur le nœud { $node } : réessayez quand son pool sera en ligne

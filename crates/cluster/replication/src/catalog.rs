@@ -181,7 +181,7 @@ fn former_machine(state: &ControlState, record: &VolumeRecord) -> Option<String>
 pub(super) fn entry_of(record: &VolumeRecord) -> Entry {
     Entry {
         name: record.name.clone(),
-        labels: record.shown_labels(),
+        labels: record.shown_labels().into_owned(),
         description: record.description.clone(),
         machine: record.name.to_string(),
         policy: None,

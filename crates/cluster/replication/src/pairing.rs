@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::admission::refused;
-use super::{Event, Failure, Site};
+use super::{Event, Failure};
 use crate::{Draft, Inquiry};
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::node::KeyFingerprint;

@@ -14,7 +14,7 @@ use super::records::record_in;
 use super::records::{Group, group_of};
 use super::recovery::rehearsal::{check_not_member, clear_replicas, renamed_replica};
 use super::{Draft, Inquiry, all};
-use super::{Failure, FailureKind, Site};
+use super::{Failure, FailureKind};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{RemoteName, VolumeName};
 use gemel_cluster::state::replication::{

@@ -624,7 +624,7 @@ macro_rules! calls {
                         "write_volume" => {
                             let actor = actor_of(&mut Request::from_parts(metadata, extensions, ()))?;
                             self.admit(&actor, Role::Administrator, None, &name)?;
-                            self.service.plan_import(&intent::decode(&request)?).await
+                            self.service.plan_import(&intent::decode(&request)?).await.map(drop)
                         }
                         _ => Err(error::status(Code::InvalidArgument, message!("call-unknown", name))),
                     }

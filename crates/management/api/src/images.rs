@@ -84,9 +84,13 @@ impl ManagementService {
             gemel_rpc::intent::current().unwrap_or_default().attach(&mut request);
             return relay(other.write_volume(request).await).map(named);
         }
-        self.plan_import(&first).await?;
-        let answers =
-            self.control.imports.write_volume(first, allowance, Box::pin(pieces)).await.map_err(status)?;
+        let resumes = self.plan_import(&first).await?;
+        let answers = self
+            .control
+            .imports
+            .write_volume((first, resumes), allowance, Box::pin(pieces))
+            .await
+            .map_err(status)?;
         Ok(named(Response::new(Box::pin(ReceiverStream::new(answers)))))
     }
 

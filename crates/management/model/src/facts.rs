@@ -69,6 +69,8 @@ pub type LeftSnapshots = BTreeMap<u64, Vec<Option<u64>>>;
 pub struct PoolFacts {
     pub is_offline: bool,
     pub capacity_bytes: u64,
+    /// Without deleted volumes, but with data that has no record or is not served.
+    pub used_bytes: u64,
     /// The space that each volume takes with its snapshots, also if it is deleted.
     pub stored_bytes: BTreeMap<VolumeId, u64>,
     /// What counts towards each volume's quota: its data with its snapshots, before compression.
@@ -164,6 +166,7 @@ impl PoolFacts {
         Self {
             is_offline: pool.offline,
             capacity_bytes: pool.capacity_bytes,
+            used_bytes: pool.used_bytes,
             stored_bytes: outlook
                 .space
                 .deleted_bytes

@@ -29,9 +29,9 @@ pub(crate) struct Forecast {
 }
 
 impl Facts {
-    /// Whether all nodes have reported their pools.
-    pub fn has_all_pools(&self) -> bool {
-        self.state.nodes().all(|(node, _)| self.pool(node).is_some())
+    /// Whether a node has reported its pool, and that is online.
+    pub fn knows_space(&self, node: &NodeName) -> bool {
+        self.pool(node).is_some_and(|pool| !pool.is_offline)
     }
 
     /// A volume's current data, before and after compression.
@@ -178,7 +178,8 @@ pub fn shedding_quota_bytes(quota_bytes: u64, data_bytes: u64) -> u64 {
 
 /// The free space at which migrations, detaches and received transfers wait, so that they do not reach the [`floor`].
 pub fn copying_floor(state: &ControlState, capacity_bytes: u64, unused_reservations: u64) -> u64 {
-    floor(state, capacity_bytes, unused_reservations) + (capacity_bytes / 100).max(MIN_COPYING_MARGIN_BYTES)
+    let margin = (capacity_bytes / 100).max(MIN_COPYING_MARGIN_BYTES);
+    floor(state, capacity_bytes, 0) + unused_reservations + margin
 }
 
 /// The deleted volumes to purge for `needed_bytes`. `kept` is in the order of the volumes' IDs. The oldest go first, and none that

@@ -199,11 +199,23 @@ impl Plan {
         Ok(next)
     }
 
-    /// The pool that the commands so far, and a further one, do not fit into.
-    pub(crate) fn shortage(&mut self, further: Option<Command>) -> Result<Option<Shortage>, Refusal> {
+    /// The first of the pools of these nodes that a change does not fit into. Refuses if the space of one is unknown.
+    pub(crate) fn shortage(
+        &mut self,
+        change: &Change,
+        nodes: &[NodeName],
+    ) -> Result<Option<Shortage>, Refusal> {
         let mut facts = Facts::clone(&*self.reports()?);
         facts.state = self.facts.state.clone();
-        Ok(facts.shortage(&Change::Commands(self.commands.iter().cloned().chain(further).collect()))?)
+        match nodes.iter().find(|node| !facts.knows_space(node)) {
+            Some(node) => Err(Refusal::Impossible(message!("pool-space-unknown", node))),
+            None => Ok(facts.shortages(change)?.into_iter().find(|shortage| nodes.contains(&shortage.node))),
+        }
+    }
+
+    /// The commands so far and a further one.
+    pub(crate) fn change_with(&self, further: Option<Command>) -> Change {
+        Change::Commands(self.commands.iter().cloned().chain(further).collect())
     }
 
     /// Says that the outcome is an action, which is carried out after the commit.

@@ -230,6 +230,8 @@ questions! {
         fn drop_unused_snapshots(volume: VolumeId) -> ();
         /// Gives the imports into these volumes a little time to end.
         fn await_imports(volumes: Vec<VolumeId>) -> ();
+        /// Whether a stream is still importing into a volume, after a little time to end.
+        fn is_importing(volume: VolumeName) -> bool;
         /// The snapshots with this name, whichever nodes serve the volumes.
         fn snapshots_named(volumes: Vec<String>, name: String) -> Vec<messages::Snapshot>;
         fn group_sources(wanted: messages::GetGroupSourcesRequest) -> Vec<Source>;

@@ -113,7 +113,10 @@ impl Site {
             Question::Pool(Pool::report() | Pool::report_in_time()) => Arc::new(self.report.clone()),
             Question::Pool(Pool::await_inventory() | Pool::check_fits(_)) => Arc::new(()),
             Question::Pool(Pool::failing_disks()) => Arc::new(BTreeSet::from(["/dev/sd1".to_owned()])),
-            Question::Pool(Pool::snapshots(_)) => Arc::new(Arc::<[_]>::from(self.snapshots.clone())),
+            Question::Pool(Pool::snapshots(id)) => {
+                let own = self.snapshots.iter().filter(|snapshot| snapshot.volume == id);
+                Arc::new(Arc::<[_]>::from_iter(own.cloned()))
+            }
             Question::Pool(Pool::protection_time(_)) => Arc::new(1000_u64),
             Question::Pool(Pool::is_short_of_space() | Pool::is_being_cloned(_)) => Arc::new(false),
             Question::Site(Site::other_pool()) => Arc::new(self.other_pool.clone()),
@@ -136,6 +139,7 @@ impl Site {
                 Arc::new(Vec::from_iter(known))
             }
             Question::Site(Site::reports()) => Arc::new(Arc::new(self.empty_plan().facts)),
+            Question::Site(Site::is_importing(_)) => Arc::new(true),
             Question::Site(Site::time_zone()) => Arc::new(None::<String>),
             Question::Site(
                 Site::reclaim_space() | Site::await_imports(_) | Site::drop_unused_snapshots(_),
@@ -206,6 +210,7 @@ fn allow(initiator: &str, read_only: Option<bool>) -> AllowAccessRequest {
 
 #[test]
 fn creating() {
+    let reserving = CreateVolumeRequest { reserved_bytes: GIB, ..create("new") };
     Site::new().check([
         (create("new"), "changed"),
         (create("db"), "volume-exists"),
@@ -223,8 +228,10 @@ fn creating() {
             CreateVolumeRequest { local: true, primary: "b".to_owned(), ..create("new") },
             "local-volume-on-wrong-node",
         ),
-        (CreateVolumeRequest { reserved_bytes: GIB, ..create("new") }, "space-reservation-too-large"),
+        (reserving.clone(), "space-reservation-needs-peer"),
     ]);
+    let pool = Some(PoolFacts { capacity_bytes: GIB, ..Default::default() });
+    Site { pool, ..Site::new() }.check([(reserving, "space-reservation-too-large")]);
 }
 
 #[test]
@@ -477,7 +484,11 @@ fn one_rule_admits_the_space_of_reservations_and_of_undoing_an_import() {
     let reserve =
         |bytes| SetVolumeRequest { name: "db".to_owned(), reserved_bytes: Some(bytes), ..Default::default() };
     site.check([(reserve(GIB), "changed"), (reserve(GIB + (1 << 20)), "space-reservation-too-large")]);
-    Site::new().check([(reserve(GIB), "space-reservation-needs-peer")]);
+    let with = |pool| Site { pool: Some(pool), ..Site::new() };
+    let empty = PoolFacts { capacity_bytes: GIB, ..Default::default() };
+    with(PoolFacts { used_bytes: GIB / 2, ..empty.clone() })
+        .check([(reserve(GIB / 4 * 3), "space-reservation-too-large")]);
+    with(PoolFacts { is_offline: true, ..empty }).check([(reserve(GIB), "space-reservation-needs-peer")]);
     let import =
         |atomic| WriteVolumeRequest { volume: "db".to_owned(), atomic, clear: true, ..Default::default() };
     site.check([(import(true), "import-undo-needs-space"), (import(false), "unchanged")]);
@@ -488,7 +499,7 @@ fn one_rule_admits_the_space_of_reservations_and_of_undoing_an_import() {
 fn an_import_keeps_out_what_would_see_or_cut_off_its_data() {
     use gemel_cluster::state::import::{Import, ImportPhase};
     let mut site = Site::new().with_snapshot("daily", None);
-    let import = Some(Import { id: 0, is_new_volume: false, phase: ImportPhase::Writing });
+    let import = Some(Import { id: 1, is_new_volume: false, phase: ImportPhase::Writing });
     site.apply(Command::SetImport { volume: VolumeId(1), expected: None, import }).unwrap();
     let db = || "db".to_owned();
     let resize = |size_bytes| ResizeVolumeRequest { name: db(), size_bytes, shrink: true, add_bytes: 0 };
@@ -506,7 +517,10 @@ fn an_import_keeps_out_what_would_see_or_cut_off_its_data() {
         RollBackSnapshotRequest { volume: db(), name: "daily".to_owned(), ..Default::default() },
         "import-unfinished",
     )]);
-    site.check([(WriteVolumeRequest { volume: db(), ..Default::default() }, "import-unfinished")]);
+    site.check([(
+        WriteVolumeRequest { volume: db(), atomic: true, clear: true, ..Default::default() },
+        "import-unfinished",
+    )]);
 }
 
 #[test]

@@ -344,7 +344,7 @@ impl ControlState {
 
 /// The labels that take a volume out of its policies.
 fn marks(record: &VolumeRecord) -> impl Iterator<Item = (String, String)> {
-    let labels = record.shown_labels().into_iter();
+    let labels = record.shown_labels().into_owned().into_iter();
     labels.filter(|(key, _)| key == RETIRED_LABEL || key == SCRATCH_KEY && record.is_scratch())
 }
 

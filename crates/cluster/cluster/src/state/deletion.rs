@@ -2,6 +2,7 @@
 //! purged volume leaves only a [`Tombstone`], until every node has freed its space.
 //! A deleted volume stays while its clones need it ([`super::deferred`]).
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -54,10 +55,13 @@ impl VolumeRecord {
         self.access.is_empty() && self.retirement.is_some()
     }
 
-    /// Its labels as the API and remotes know them.
-    pub fn shown_labels(&self) -> BTreeMap<String, String> {
-        let retired = self.retirement.clone().map(|value| (RETIRED_LABEL.to_owned(), value));
-        self.labels.clone().into_iter().chain(retired).collect()
+    /// Its labels as the API and remotes know them, and as selections see them.
+    pub fn shown_labels(&self) -> Cow<'_, BTreeMap<String, String>> {
+        let mut labels = Cow::Borrowed(&self.labels);
+        if let Some(value) = &self.retirement {
+            labels.to_mut().insert(RETIRED_LABEL.to_owned(), value.clone());
+        }
+        labels
     }
 
     /// Whether the volume is deleted and only kept for a while.

@@ -31,7 +31,7 @@ impl ControlState {
         (is_needed && !self.predates(Rule::FormerLabels)).then(|| FormerLabels {
             volume: record.id,
             name: record.name.clone(),
-            labels: record.shown_labels(),
+            labels: record.shown_labels().into_owned(),
             created_unix_ms: record.created_unix_ms,
             until_unix_ms,
         })

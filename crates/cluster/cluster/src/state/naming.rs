@@ -93,7 +93,7 @@ impl ControlState {
         if let Some((key, _)) = changed.iter().find(|(key, value)| !is_label(key, value)) {
             return Err(Rejection::BadLabel { key: key.chars().take(MAX_KEY_BYTES).collect() });
         }
-        let mut labels = record.shown_labels();
+        let mut labels = record.shown_labels().into_owned();
         labels.extend(changed);
         labels.retain(|_, value| !value.is_empty());
         if labels.len() > MAX_LABELS {

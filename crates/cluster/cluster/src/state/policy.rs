@@ -219,11 +219,14 @@ impl Policy {
 
     /// The first of its labels that a volume has.
     pub fn label_of(&self, record: &VolumeRecord) -> Option<&(String, String)> {
-        self.labels_among(&record.labels).next()
+        self.labels_among(&record.shown_labels()).next()
     }
 
     /// The labels by which it applies to a volume that has `labels`. A scratch volume has none.
-    pub fn labels_among(&self, labels: &BTreeMap<String, String>) -> impl Iterator<Item = &(String, String)> {
+    pub fn labels_among<'a>(
+        &'a self,
+        labels: &BTreeMap<String, String>,
+    ) -> impl Iterator<Item = &'a (String, String)> {
         self.labels.iter().filter(|(key, value)| labels.get(key) == Some(value) && !is_scratch(labels))
     }
 }

@@ -1,11 +1,12 @@
 //! The revision of the configuration, which makes the commit of a plan conditional.
 //!
-//! Epochs and the progress of work are no configuration. They change too often, and commands that depend on them check them.
+//! Epochs, the progress of work and the claims of running calls are no configuration. They change too often, and commands that depend on them check them.
 
 use std::mem::discriminant;
 
 use super::migration::MigrationCommand;
 use super::replication::{Replication, ReplicationCommand};
+use super::scope::ScopeCommand;
 use super::{Command, ControlState};
 
 impl ControlState {
@@ -33,6 +34,7 @@ impl ControlState {
             | Command::VolumePurged { .. }
             | Command::SnapshotDropped { .. }
             | Command::UseCode { .. }
+            | Command::Scopes(ScopeCommand::Claim { .. } | ScopeCommand::Release { .. })
             | Command::Migration(MigrationCommand::Advance { .. }) => true,
             _ => false,
         }

@@ -111,7 +111,7 @@ pub struct Usage {
 impl Scope {
     /// Whether a volume has the label.
     pub fn contains(&self, record: &VolumeRecord) -> bool {
-        record.labels.get(&self.key) == Some(&self.value)
+        record.shown_labels().get(&self.key) == Some(&self.value)
     }
 
     /// The label as `KEY=VALUE`.

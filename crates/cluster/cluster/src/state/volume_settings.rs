@@ -52,7 +52,7 @@ impl VolumeSettings {
             retention_seconds: record.retention_seconds,
             schedules: record.snapshot_schedules.iter().collect(),
             description: record.description.clone(),
-            labels: record.shown_labels(),
+            labels: record.shown_labels().into_owned(),
         };
         while serde_json::to_vec(&settings).is_ok_and(|bytes| bytes.len() > MAX_BYTES) {
             if std::mem::take(&mut settings.description).is_empty() {

@@ -253,7 +253,8 @@ fn reversed(
 /// The volumes with the label, and those that an administrator has grouped with them. Fails during their promotion.
 pub(crate) fn selected(state: &ControlState, selection: &Selection) -> Result<BTreeSet<VolumeId>, Failure> {
     let is_disk = |record: &&VolumeRecord| is_disk(state, record);
-    let labelled = || state.live_volumes().filter(|record| selection.matches(&record.labels)).filter(is_disk);
+    let labelled =
+        || state.live_volumes().filter(|record| selection.matches(&record.shown_labels())).filter(is_disk);
     if let Some(record) = labelled().find(|record| is_promoting(state, record.id)) {
         return Err(FailureKind::Stale.because(message!("replica-promoting", volume = record.name)));
     }
@@ -363,8 +364,9 @@ pub(crate) fn whole_machines(
             .map(|replication| (&replication.remote, replication.group))
     };
     let groups = BTreeSet::from_iter(volumes.iter().copied().filter_map(group));
-    let last_own =
-        last_own_volume(state, |record| volumes.contains(&record.id) || selection.matches(&record.labels));
+    let last_own = last_own_volume(state, |record| {
+        volumes.contains(&record.id) || selection.matches(&record.shown_labels())
+    });
     let is_member = |record: &&VolumeRecord| {
         // What a third site had before the promotion is tied to the others neither by a policy's group nor by a namespace, which
         // two Kubernetes clusters have in common.
@@ -374,7 +376,7 @@ pub(crate) fn whole_machines(
             group(record.id).is_some_and(|key| groups.contains(&key) && !(is_automatic(key.1) && is_own()))
         };
         let has_machine = || {
-            selection.matches(&record.labels)
+            selection.matches(&record.shown_labels())
                 && record
                     .labels
                     .iter()

@@ -389,7 +389,7 @@ fn has_own_contents(own: &Replication) -> bool {
 /// The entry of a volume that keeps its own contents.
 fn as_it_was(state: &ControlState, record: &VolumeRecord, known: &Entry) -> Entry {
     let name = if crate::names::has_spare_name(state, record) { &known.name } else { &record.name };
-    let labels = Some(record.shown_labels()).filter(|own| !own.is_empty());
+    let labels = Some(record.shown_labels().into_owned()).filter(|own| !own.is_empty());
     Entry {
         name: name.clone(),
         labels: labels.unwrap_or_else(|| known.labels.clone()),

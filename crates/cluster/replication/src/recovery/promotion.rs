@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::rehearsal::clear_selection;
 use super::{Disk, DiskState, Plan, Selection, plan};
 use crate::Draft;
+use crate::Failure;
 use crate::admission::refused;
 use crate::names::{aside, has_spare_name};
 use crate::records::{Group, record_in, superseded};
 use crate::roles::begin_promotion;
-use crate::{Failure, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::catalog::CatalogCommand;
 use gemel_cluster::state::third_site::SwitchPhase;
@@ -88,7 +88,7 @@ pub(super) fn begin(
         if promoted.contains_key(&id) {
             continue;
         }
-        if selection.matches(&record.labels) {
+        if selection.matches(&record.shown_labels()) {
             let labels = [(selection.key.clone(), String::new())].into();
             commands.push(Command::DescribeVolume { volume, description: None, labels });
         }
@@ -123,7 +123,7 @@ fn set_aside<'a>(
         }
         DiskState::Deleted => state
             .volume_by_id(disk.volume?)
-            .filter(|record| !has_spare_name(state, record) || selection.matches(&record.labels)),
+            .filter(|record| !has_spare_name(state, record) || selection.matches(&record.shown_labels())),
         _ => None,
     });
     found.map(|record| (record.id, record)).collect()

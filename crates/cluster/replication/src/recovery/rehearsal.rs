@@ -78,7 +78,7 @@ pub fn members(state: &ControlState) -> Vec<Member<'_>> {
 pub fn is_pointless(state: &ControlState, label: &str) -> bool {
     let selection = Selection::of(label);
     let has_arrived = |record: &VolumeRecord| {
-        selection.matches(&record.labels) && state.role_history(record.id).arrived_after.is_some()
+        selection.matches(&record.shown_labels()) && state.role_history(record.id).arrived_after.is_some()
     };
     state.replications().any(|(record, _)| has_arrived(record))
         && plan_as_is(state, &selection).disks().all(|disk| disk.state.has_begun() || disk.state.is_former())
@@ -131,7 +131,7 @@ pub fn make_way(
         let volume = if holders.contains(&id) { aside(state, id, &record.name) } else { record.name.clone() };
         commands.push(Command::from(CatalogCommand::Name(id, volume.clone())));
         // After a failback, the platform would see the replica too. A promotion takes the label from the catalogue again.
-        if selection.matches(&record.labels)
+        if selection.matches(&record.shown_labels())
             && state.catalog_entry(own).is_some_and(|entry| selection.matches(&entry.labels))
         {
             let labels = [(selection.key.clone(), String::new())].into();
@@ -153,7 +153,7 @@ pub fn withdrawal(state: &ControlState, labels: &BTreeSet<&str>) -> Vec<Command>
             commands.push(Command::DenyInitiator { volume: volume.clone(), initiator });
         }
         let mut labels =
-            BTreeMap::from_iter(record.shown_labels().into_keys().map(|key| (key, String::new())));
+            BTreeMap::from_iter(record.shown_labels().keys().map(|key| (key.clone(), String::new())));
         labels.extend(marks(origin, "withdrawn", label));
         commands.push(Command::DescribeVolume { volume, description: None, labels });
     }
@@ -229,7 +229,7 @@ fn overlapping<'a>(state: &'a ControlState, plan: &Plan, selection: &Selection) 
     let (names, label) = (BTreeSet::from_iter(plan.disks().map(|disk| &disk.entry.name)), selection.label());
     let found = running(state).filter(|member| {
         member.label == label
-            || selection.matches(&member.record.labels)
+            || selection.matches(&member.record.shown_labels())
             || replicas.contains(&member.origin)
             || names.contains(&member.record.name)
     });

@@ -328,7 +328,7 @@ pub(super) fn plan(
     let others = Vec::from_iter(
         members(state, own)
             .into_iter()
-            .filter(|record| !selection.matches(&record.labels))
+            .filter(|record| !selection.matches(&record.shown_labels()))
             .map(|record| record.id),
     );
     lines.extend(

@@ -13,8 +13,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::FutureExt;
-
 use crate::Draft;
 use crate::admission::refused;
 use crate::frame::{self, Control, SwitchStatus};

@@ -1,6 +1,5 @@
 //! The result of a dry run.
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use tonic::{Code, Status};
 
@@ -53,6 +52,7 @@ pub fn plan_of<T, E>(DryRun { plans, result }: DryRun<Result<T, E>>) -> Result<I
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use gemel_rpc::intent;
     use gemel_rpc::management::Consequence;
 

@@ -108,6 +108,17 @@ impl Site for ManagementService {
         Ok(())
     }
 
+    async fn is_importing(&self, volume: VolumeName) -> Result<bool, Refusal> {
+        let name = format!("import:{volume}");
+        let has_stream = async || self.job_named(&name, "").await.is_ok_and(|job| job.total_bytes > 0);
+        let ended = async {
+            while has_stream().await {
+                tokio::time::sleep(STREAM_END_WAIT / 100).await;
+            }
+        };
+        Ok(tokio::time::timeout(STREAM_END_WAIT, ended).await.is_err())
+    }
+
     async fn snapshots_named(
         &self,
         volumes: Vec<String>,
@@ -311,3 +322,6 @@ fn refusal(status: Status) -> Refusal {
 /// The period whose load counts for a rebalancing.
 const LOAD_SECONDS: u64 = 300;
 const LISTS_AT_ONCE: usize = 32;
+
+/// How long the stream of an interrupted import may take to end.
+const STREAM_END_WAIT: std::time::Duration = std::time::Duration::from_secs(10);

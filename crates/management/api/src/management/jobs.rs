@@ -49,7 +49,7 @@ impl Call for messages::GetJobRequest {
     const ROLE: Role = Role::Viewer;
 
     async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
-        service.job(&request.get_ref().name, &request.get_ref().id).await.map(Response::new)
+        service.job_named(&request.get_ref().name, &request.get_ref().id).await.map(Response::new)
     }
 }
 
@@ -73,7 +73,7 @@ impl Call for messages::ControlJobRequest {
 
     async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
         let (action, _) = action_of(self).map_err(status)?;
-        let listed = service.job(&self.name, "").await?;
+        let listed = service.job_named(&self.name, "").await?;
         match (parsed(&self.name)?, action) {
             ((JobKind::Migration, volume), Action::Cancel) => {
                 Ok(super::migrations::migrating_node(service, volume))
@@ -111,7 +111,7 @@ impl Finish<messages::Job> for ChangedJob {
 }
 
 impl ManagementService {
-    async fn job(&self, name: &str, id: &str) -> Result<messages::Job, Status> {
+    pub(super) async fn job_named(&self, name: &str, id: &str) -> Result<messages::Job, Status> {
         let (kind, subject) = parsed(name)?;
         let mut listed = self
             .list_jobs(Request::new(messages::ListJobsRequest { name: name.to_owned(), id: id.to_owned() }))

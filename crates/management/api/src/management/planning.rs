@@ -154,8 +154,8 @@ impl ManagementService {
         Ok(self.control.commits.run(&Terms { site: Some(&site), ..Terms::NODE }, planner).await?.1)
     }
 
-    /// Plans the import that `first` begins, and commits that unless this is a dry run.
-    pub(crate) async fn plan_import(&self, first: &messages::WriteVolumeRequest) -> Result<(), Status> {
+    /// Plans the import that `first` begins, and commits that unless this is a dry run. Returns whether it resumes one.
+    pub(crate) async fn plan_import(&self, first: &messages::WriteVolumeRequest) -> Result<bool, Status> {
         let (caller, is_dry_run, began) =
             (Caller { accepts_loss: accepts_loss(), ..Caller::NODE }, intent::is_dry_run(), Instant::now());
         let (facts, site) = (|| self.facts().boxed(), |question: SiteQuestion| question.put_to(self));
@@ -174,11 +174,11 @@ impl ManagementService {
                 {
                     tokio::time::sleep(COMPRESSION_WAIT / 100).await
                 }
-                Ok((plan, ())) if is_dry_run => {
+                Ok((plan, _)) if is_dry_run => {
                     let act = format!("volume import {}", first.volume);
                     return intent::end_with(messages::Impact { act, ..plan.impact() }).await;
                 }
-                planned => return planned.map(drop).map_err(status),
+                planned => return planned.map(|(_, resumes)| resumes).map_err(status),
             }
         }
     }

@@ -91,9 +91,10 @@ impl Facts {
         }));
         let (volume, reason) = volumes.first()?;
         let message = message!("status-snapshots-not-quiesced", volume, reason, count = volumes.len());
+        let setting = "snapshots.before";
         Some(Kind::SnapshotFailed.item(
             Severity::Warning,
-            "snapshots.before",
+            setting,
             message,
             message!("action-check-snapshot-command"),
         ))

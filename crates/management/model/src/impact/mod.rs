@@ -107,21 +107,20 @@ pub struct Shortage {
 }
 
 impl Facts {
-    /// The first pool that a change does not fit into. Nobody can accept that.
+    /// The pools that a change does not fit into. Nobody can accept that. Only pools that are [known](Self::knows_space) count.
     ///
     /// # Errors
     /// If the control state rejects the change.
-    pub fn shortage(&self, change: &Change) -> Result<Option<Shortage>, Rejection> {
+    pub fn shortages(&self, change: &Change) -> Result<Vec<Shortage>, Rejection> {
         let after = self.after(change)?;
-        Ok(self.nodes.keys().find_map(|node| {
-            let (now, then, capacity_bytes) =
-                (self.forecast(node), after.forecast(node), self.pool(node)?.capacity_bytes);
-            (then.lacking_bytes > now.lacking_bytes).then(|| Shortage {
-                node: node.clone(),
-                needed_bytes: then.promised_bytes.saturating_sub(now.used_bytes),
-                free_bytes: capacity_bytes.saturating_sub(now.used_bytes),
-            })
-        }))
+        let shortage = |node: &NodeName| {
+            let (now, then, pool) = (self.forecast(node), after.forecast(node), self.pool(node)?);
+            let needed_bytes = then.promised_bytes.saturating_sub(now.used_bytes);
+            let free_bytes = pool.capacity_bytes.saturating_sub(now.used_bytes.max(pool.used_bytes));
+            let is_short = then.promised_bytes > now.promised_bytes && needed_bytes > free_bytes;
+            is_short.then(|| Shortage { node: node.clone(), needed_bytes, free_bytes })
+        };
+        Ok(self.nodes.keys().filter_map(shortage).collect())
     }
 
     /// The consequences of a change, the worst first.

@@ -25,7 +25,8 @@ impl Planner for messages::ChangeHostRequest {
     fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal> {
         let host = host_name(&self.name)?;
         let (mut added, mut removed) = (parsed(&self.added)?, parsed(&self.removed)?);
-        let known = plan.state().host(&host).cloned();
+        // The plan may begin by giving a new host to a scope.
+        let known = plan.facts.state.host(&host).cloned();
         let before = known.clone().unwrap_or_default();
         if !self.initiators.is_empty() {
             replace(&before, &parsed(&self.initiators)?, (&mut added, &mut removed));
@@ -71,7 +72,7 @@ impl Planner for messages::ChangeHostGroupRequest {
     type Outcome = HostGroupName;
 
     fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal> {
-        let (name, state): (HostGroupName, _) = (self.name.parse()?, plan.state());
+        let (name, state): (HostGroupName, _) = (self.name.parse()?, plan.facts.state.clone());
         let (mut added, mut removed) = (parsed(&self.added)?, parsed(&self.removed)?);
         let initiators = state.host_group(&name).into_iter().flatten().cloned().map(AllowedInitiator::Named);
         let before =
@@ -85,7 +86,8 @@ impl Planner for messages::ChangeHostGroupRequest {
         if change_members(
             plan,
             Command::Hosts(HostCommand::ChangeGroup { name: name.clone(), added, removed }),
-        )? {
+        )? || state.host_group(&name).is_none()
+        {
             plan.log("host-group-changed", message).with("group", &name);
         }
         Ok(name)

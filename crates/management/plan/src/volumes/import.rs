@@ -16,16 +16,20 @@ use crate::{Plan, Planner, Refusal, named_losses};
 impl Planner for WriteVolumeRequest {
     const PURPOSE: Purpose = Purpose::RESTORES;
     const IS_ORDERED: bool = false;
-    type Outcome = ();
+    /// Whether it takes over an interrupted import.
+    type Outcome = bool;
 
-    fn plan(&self, plan: &mut Plan) -> Result<(), Refusal> {
+    fn plan(&self, plan: &mut Plan) -> Result<bool, Refusal> {
         let (record, state) = (plan.volume(&self.volume)?, plan.state());
         state.check_act(&record, Act::Import)?;
         refuse_in_use(&record.name, plan.sessions([record.id].into())?.remove(&record.id).unwrap_or(0))?;
-        if !resumable(&state, record.id).is_some_and(|(import, _)| may_resume(import, self)) {
+        let resumes = resumable(&state, record.id).is_some_and(|(import, _)| may_resume(import, self))
+            && !plan.is_importing(record.name.clone())?;
+        if !resumes {
             await_imports(plan, [&*record])?;
             state.check_act(&record, Act::Capture)?;
-            if is_only_resumption(self) {
+            // The caller has not confirmed overwriting the volume.
+            if self.atomic && self.is_new_volume && self.zeros == CLEARS_LATER {
                 return Err(nothing_to_resume(&record.name));
             }
             if self.atomic && self.clear {
@@ -35,7 +39,7 @@ impl Planner for WriteVolumeRequest {
         plan.end_formatting(&record.name)?;
         plan.discard(record.id, message!("impact-contents-overwritten", volume = record.name));
         plan.act(None);
-        Ok(())
+        Ok(resumes)
     }
 }
 
@@ -44,11 +48,13 @@ fn reserve_undo(plan: &mut Plan, record: &VolumeRecord) -> Result<(), Refusal> {
     let (facts, volume) = (plan.reports()?, &record.name);
     let (plain_bytes, stored_bytes) = facts.current_bytes(record);
     let growth = Change::Grow(vec![(record.id, stored_bytes)]);
-    let in_quota =
-        Some(facts.quota_left(record)).filter(|free| *free < plain_bytes).map(|free| (plain_bytes, free));
-    if let Some((needed, free)) =
-        in_quota.or(facts.shortage(&growth)?.map(|short| (short.needed_bytes, short.free_bytes)))
-    {
+    // A node that is down gets the result by a resync.
+    let nodes = record.in_sync.iter().filter(|node| **node == record.primary || facts.knows_space(node));
+    let in_pool = plan
+        .shortage(&growth, &Vec::from_iter(nodes.cloned()))?
+        .map(|short| (short.needed_bytes, short.free_bytes));
+    let in_quota = Some((plain_bytes, facts.quota_left(record))).filter(|(needed, free)| needed > free);
+    if let Some((needed, free)) = in_quota.or(in_pool) {
         return Err(Refusal::Impossible(message!(
             "import-undo-needs-space",
             volume,
@@ -63,11 +69,6 @@ fn reserve_undo(plan: &mut Plan, record: &VolumeRecord) -> Result<(), Refusal> {
         .into_iter()
         .for_each(|loss| plan.object(loss, message!("import-undo-would-lose", volume, losses = named)));
     Ok(())
-}
-
-/// Whether a stream may only continue an import, because its caller has not confirmed overwriting the volume.
-pub fn is_only_resumption(first: &WriteVolumeRequest) -> bool {
-    first.atomic && first.is_new_volume && first.zeros == CLEARS_LATER
 }
 
 pub fn nothing_to_resume(volume: &VolumeName) -> Refusal {

@@ -86,13 +86,15 @@ fn describe(plan: &mut Plan, family: &[&VolumeRecord], is_on: bool) -> Result<Ve
         (Vec::from_iter(family.iter().map(|member| member.name.as_str())).join(", "), show(stored_bytes));
     let effect = match state.nodes().find(|(other, _)| **other != node) {
         _ if !is_on => message!("mirror-plan-off", size, node),
-        Some((other, _)) if plan.reports()?.has_all_pools() => match plan.shortage(None)? {
-            Some(Shortage { node, needed_bytes, free_bytes }) => {
-                let (size, free) = (show(needed_bytes), show(free_bytes));
-                return Err(Refusal::Impossible(message!("mirror-no-space", size, node, free)));
+        Some((other, _)) if plan.reports()?.knows_space(other) => {
+            match plan.shortage(&plan.change_with(None), std::slice::from_ref(other))? {
+                Some(Shortage { node, needed_bytes, free_bytes }) => {
+                    let (size, free) = (show(needed_bytes), show(free_bytes));
+                    return Err(Refusal::Impossible(message!("mirror-no-space", size, node, free)));
+                }
+                None => message!("mirror-plan-on", size, node = other),
             }
-            None => message!("mirror-plan-on", size, node = other),
-        },
+        }
         _ => return Err(Refusal::Impossible(message!("mirror-other-pool-unavailable"))),
     };
     Ok(vec![message!("mirror-plan-volumes", volumes), effect, message!("mirror-plan-hosts")])

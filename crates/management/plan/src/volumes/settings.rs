@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use super::has_copy;
 use super::placement::node_or_none;
 use super::{conflict, resize};
 use crate::hosts::access::{missing_initiators, set_protocol};
@@ -18,7 +19,7 @@ use gemel_cluster::state::host::HostCommand;
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::tier::{self, Tier};
-use gemel_cluster::state::volume::{MIN_VOLUME_BYTES, Redundancy, VolumeRecord};
+use gemel_cluster::state::volume::{MIN_VOLUME_BYTES, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::impact::Shortage;
@@ -140,15 +141,17 @@ fn commands(
 
 /// Refuses a space reservation that the pools cannot honor in addition to those of other volumes.
 fn check_reservation(plan: &mut Plan, record: &VolumeRecord, limits: VolumeLimits) -> Result<(), Refusal> {
-    let reserved = Command::SetVolumeLimits { volume: record.name.clone(), limits };
-    if let Some(Shortage { node, needed_bytes, free_bytes }) = plan.shortage(Some(reserved))? {
+    let (facts, state) = (plan.reports()?, plan.state());
+    let nodes =
+        Vec::from_iter(state.nodes().map(|(node, _)| node).filter(|node| has_copy(record, node)).cloned());
+    if nodes.iter().any(|node| *node != plan.node.name && !facts.knows_space(node)) {
+        return Err(Refusal::Impossible(message!("space-reservation-needs-peer")));
+    }
+    let reserved = plan.change_with(Some(Command::SetVolumeLimits { volume: record.name.clone(), limits }));
+    plan.shortage(&reserved, &nodes)?.map_or(Ok(()), |Shortage { node, needed_bytes, free_bytes }| {
         let (free, needed) = (show_size(free_bytes), show_size(needed_bytes));
-        return Err(Refusal::Impossible(message!("space-reservation-too-large", node, free, needed)));
-    }
-    match record.redundancy == Redundancy::Local || plan.reports()?.has_all_pools() {
-        true => Ok(()),
-        false => Err(Refusal::Impossible(message!("space-reservation-needs-peer"))),
-    }
+        Err(Refusal::Impossible(message!("space-reservation-too-large", node, free, needed)))
+    })
 }
 
 /// The retention window of a request. There is none for 0.

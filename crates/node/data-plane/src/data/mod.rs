@@ -371,6 +371,7 @@ impl DataThread {
             if let Some(mirrored) = &self.mirrored {
                 mirrored.leave().await;
             }
+            self.reconciler.is_stopping.set(true);
             let _turn = self.changes.lock().await;
             reconciling.abort();
             self.stop().await;

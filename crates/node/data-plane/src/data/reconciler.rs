@@ -28,6 +28,7 @@ use gemel_store_api::source::ForeignDisk;
 pub(super) struct Reconciler {
     events: EventReporter,
     has_reported: Cell<bool>,
+    pub(super) is_stopping: Cell<bool>,
     /// With the time of the last attempt, and whether that was to free the volume.
     failures: RefCell<BTreeMap<VolumeId, (Message, Instant, bool)>>,
 }
@@ -43,7 +44,12 @@ struct Due {
 
 impl Reconciler {
     pub(super) fn new(events: EventReporter) -> Self {
-        Self { events, has_reported: Cell::default(), failures: RefCell::default() }
+        Self {
+            events,
+            has_reported: Cell::default(),
+            is_stopping: Cell::default(),
+            failures: RefCell::default(),
+        }
     }
 
     pub(super) fn failures(&self) -> VolumeFailures {
@@ -109,7 +115,7 @@ impl DataThread {
         if self.due() == Due::default() {
             return Ok(());
         }
-        let _turn = self.changes.lock().await;
+        let turn = self.turn().await?;
         if self.due().is_report_due {
             self.report_pool().await?;
         }
@@ -120,10 +126,21 @@ impl DataThread {
         for batch in new.chunks(MAX_BATCH).filter(|batch| batch.len() > 1) {
             self.open(batch).await;
         }
+        drop(turn);
+        // Each may wait for the quorum in vain, so a repair of the pool or a stop can come in between.
         for id in self.due().to_open {
-            self.open_alone(id).await;
+            let _turn = self.turn().await?;
+            if self.due().to_open.contains(&id) {
+                self.open_alone(id).await;
+            }
         }
         Ok(())
+    }
+
+    /// Waits until nothing else changes the pool. Fails once the data plane stops.
+    async fn turn(&self) -> Result<impl Sized, EngineError> {
+        let turn = self.changes.lock().await;
+        if self.reconciler.is_stopping.get() { Err(EngineError::Ended) } else { Ok(turn) }
     }
 
     fn due(&self) -> Due {

@@ -58,7 +58,8 @@ fn a_host_group_grants_access_and_stays_while_it_is_on_a_list() {
     let remove = || Command::RemoveHostGroup { name: group() };
     let in_use = Err(Category::Conflict.because(message!("host-group-in-use", group = group(), volume)));
     assert_eq!(machine.apply(remove()), in_use);
-    let text = String::from_utf8(machine.state.encode()).unwrap().replace("\"esx\":[", "\"xen\":[");
+    let text =
+        String::from_utf8(machine.state.encode()).unwrap().replace("\"group:esx\":{", "\"group:xen\":{");
     assert!(matches!(ControlState::decode(text.as_bytes()), Err(DecodeError::Inconsistent { .. })));
     machine.must(Command::DenyInitiator { volume: volume.clone(), initiator: entry() });
     assert!(!machine.lets_in(&one));

@@ -14,7 +14,7 @@ fn a_rollback_cursor_does_not_outlive_acknowledged_writes() {
     machine.must(epoch(1, 1, Transition::Shrink, "a", &["a"]));
     machine.must(save.clone());
     let stored = String::from_utf8(machine.state.encode()).unwrap();
-    assert!(stored.contains(r#""rollbacks":{"1":[{"epoch":1,"sequence":5},640]}"#), "{stored}");
+    assert!(stored.contains(r#""rollback":[{"epoch":1,"sequence":5},640]"#), "{stored}");
     assert_eq!(ControlState::decode(stored.as_bytes()).unwrap(), machine.state);
     machine.must(Command::ForcePrimary {
         volume: VolumeId(1),

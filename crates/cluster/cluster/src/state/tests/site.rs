@@ -87,7 +87,7 @@ fn nothing_purges_an_ancestor_of_a_volume_in_use() {
     machine.must(trash("z"));
     machine.must(purge(1));
     assert_eq!(machine.state.tombstones().count(), 3);
-    assert!(!machine.state.volume_by_id(VolumeId(1)).unwrap().is_purge_deferred());
+    assert!(machine.state.volume_by_id(VolumeId(1)).is_none());
 }
 
 #[test]

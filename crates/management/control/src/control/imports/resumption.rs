@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::Progress;
-use super::{Imports, Transaction, retry_briefly};
+use super::{Imports, Transaction};
 use crate::control::Refusal;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
@@ -25,13 +25,7 @@ impl Imports {
         (volume, name): (VolumeId, &VolumeName),
         first: &WriteVolumeRequest,
     ) -> Result<Option<Transaction>, Refusal> {
-        let found = || self.core.look(|state| resumable(state, volume)).map(|(import, _)| import);
-        // The previous stream may still be ending.
-        let _ = retry_briefly(|| async {
-            found().filter(|import| self.progress.lock().running.contains(&import.id)).map_or(Ok(()), Err)
-        })
-        .await;
-        let Some(import) = found() else { return Ok(None) };
+        let Some((import, _)) = self.core.look(|state| resumable(state, volume)) else { return Ok(None) };
         let is_free = |progress: &mut Progress| {
             !progress.undoing.contains(&import.id) && progress.running.insert(import.id)
         };

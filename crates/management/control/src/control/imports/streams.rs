@@ -28,7 +28,7 @@ use gemel_node::engine::View;
 use gemel_node::engine::{
     EngineError, EngineHandle, FillData, RangeQuery, RangeQueryResult, Request, VolumeSnapshot,
 };
-use gemel_plan::volumes::import::{is_only_resumption, nothing_to_resume};
+use gemel_plan::volumes::import::nothing_to_resume;
 use gemel_rpc::images::{CLEARS_LATER, KEEP_PREVIOUS, OUTLASTS_CLIENT, OUTLASTS_NODE, SKIPS_UNREADABLE};
 use gemel_rpc::management as messages;
 use gemel_rpc::management::Allocation;
@@ -135,10 +135,11 @@ impl Imports {
         Ok(true)
     }
 
-    /// Starts writing `pieces` to a volume that this node serves, with the options in `first`, whose plan has gone ahead.
+    /// Starts writing `pieces` to a volume that this node serves, with the options in `first`, whose plan has gone ahead and says whether it
+    /// `resumes` an import.
     pub async fn write_volume(
         self: &Arc<Self>,
-        first: WriteVolumeRequest,
+        (first, resumes): (WriteVolumeRequest, bool),
         allowance: Allowance,
         pieces: impl Stream<Item = Result<WriteVolumeRequest, Status>> + Send + Unpin + 'static,
     ) -> Result<ResponseStream<WriteVolumeResponse>, Refusal> {
@@ -147,7 +148,7 @@ impl Imports {
         let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
         let transaction = match self.take_over((id, &name), &first).await? {
             Some(resumed) => resumed,
-            None if is_only_resumption(&first) => return Err(nothing_to_resume(&name)),
+            None if resumes => return Err(nothing_to_resume(&name)),
             None => Transaction::begin(self, (id, &name), &first).await?,
         };
         let job = JobKind::Import.of(id, transaction.import.id.into());

@@ -4,8 +4,6 @@ pub(super) mod replicas;
 
 use std::sync::Arc;
 
-use sha2::Digest;
-
 use super::core::Core;
 use super::data_plane::DataPlane;
 use super::inventory::PoolInventory;

@@ -80,7 +80,7 @@ impl Volumes {
             tier_note,
             tier_note_text,
             description: record.description.clone(),
-            labels: record.shown_labels(),
+            labels: record.shown_labels().into_owned(),
             deleted_ms: record.deleted_unix_ms(),
             purge_ms: gemel_plan::volumes::deletion::purge_ms(record),
             detach: self.detach_message(record),
