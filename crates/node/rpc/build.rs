@@ -97,11 +97,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 /// Makes the client and the server carry every unary call through `src/unary.rs`.
 fn with_shared_transport(mut code: String, file: &FileDescriptorProto) -> Result<String, String> {
+    let fields = "{ inner: tonic::client::Grpc<T>,
+        /// Sent with each changing call. A node's own calls have none.
+        pub intent: Option<crate::intent::Intent>,
+        /// Shows the warnings of the calls.
+        pub warn: Option<fn(&str)> }";
+    code.replace_range(block_after(&code, "pub struct ManagementClient")?, fields);
+    code = code.replace("Self { inner }", "Self { inner, intent: None, warn: None }");
     for call in unary(file).map(|call| call.name()) {
         let (method, path) = (snake_case(call), format!("\"/{}.Management/{call}\"", &PACKAGE[1..]));
         let client = format!(
             "{{ let request = crate::unary::encode_request(request.into_request());
-            crate::unary::decode_response(crate::unary::call(&mut self.inner, ({method:?}, {path}), request).await?) }}"
+            let call = crate::unary::call(&mut self.inner, (&mut self.intent, self.warn), ({method:?}, {path}), request);
+            crate::unary::decode_response(call.await?, &mut self.intent) }}"
         );
         code.replace_range(block_after(&code, &format!("pub async fn {method}("))?, &client);
         let server = format!(

@@ -13,7 +13,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod effects;
-mod impact;
+mod losses;
 mod pending;
 mod refusals;
 pub mod routes;
@@ -36,13 +36,12 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use self::audit::{WrittenVolume, audited, flag};
 use self::effects::{Authority, Labelling};
-pub use self::impact::plan_of;
-use self::impact::refuse_destruction;
+use self::losses::refuse_destruction;
 use self::pending::{PendingVolumes, Reservation};
 use self::refusals::{Refusals, shortened, shortened_message};
 use self::routes::Route;
 use self::scope::{Allowed, Tenant};
-use super::management::{Direct, ManagementService, NewEntry, explain_connection_error};
+use super::management::{ManagementService, NewEntry, explain_connection_error};
 use gemel_base::sync::Mutex;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
@@ -56,7 +55,7 @@ use gemel_node::event_log::EventReporter;
 use gemel_node::peer_clients::{clear_forwarded, forwarded};
 use gemel_plan::Caller;
 use gemel_rpc::error;
-use gemel_rpc::intent::{self, Intent};
+use gemel_rpc::intent::{self, Intent, plan_of};
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::*;
@@ -301,6 +300,8 @@ impl Calls {
             self.admit(&actor, required, act.as_deref(), name)?;
             // A node's own calls come without an intent and are not judged.
             let given = Intent::of(&request).or((actor.way != CallSource::Member).then(Intent::default));
+let Intent { is_dry_run, accepts_loss, .. } = given.clone().unwrap_or_default();
+if let Some(given) = given { request.extensions_mut().insert(given); }
             let job = request.get_ref().job().map(|(kind, subject)| {
                 let is_own = subject.is_empty() && kind < gemel_jobs::JobKind::Rotation;
                 gemel_jobs::name_of(
@@ -310,24 +311,22 @@ impl Calls {
             });
             let may_destroy = actor.way == CallSource::Member
                 || actor.role == Role::Administrator && self.check_unscoped(&actor).is_ok();
-            let accepts_loss = intent::current().or(given).is_some_and(|intent| intent.accepts_loss);
-            let trial = (accepts_loss && !may_destroy && C::IS_CHANGE).then(|| {
-                let mut copy = Request::new(request.get_ref().clone());
-                copy.extensions_mut().insert(actor.clone());
-                self.run(&actor, copy).map_ok(drop).boxed()
-            });
-            let mut entry = act.filter(|_| !intent::is_dry_run()).map(|act| AuditEntry {
+            let mut entry = act.filter(|_| !is_dry_run).map(|act| AuditEntry {
                 calls: self,
                 actor: &actor,
                 act: act + &flag(accepts_loss && C::IS_CHANGE, "accept-loss"),
                 outcome: Outcome::Interrupted,
             });
-            let real = self.run(&actor, request).boxed();
-            let running = refuse_destruction(trial).and_then(|()| real).boxed();
-            let answered = match given.filter(|_| C::IS_CHANGE && intent::current().is_none()) {
-                Some(given) => given.carry_out(running).await,
-                None => running.await,
+            let running = async {
+                if accepts_loss && !may_destroy && C::IS_CHANGE {
+                    let mut trial = Request::new(request.get_ref().clone());
+                    trial.extensions_mut().insert(actor.clone());
+                    trial.extensions_mut().insert(Intent { is_dry_run: true, ..Intent::default() });
+                    refuse_destruction(&plan_of(self.run(&actor, trial).boxed().await)?)?;
+                }
+                self.run(&actor, request).boxed().await
             };
+            let answered = running.await;
             if let Some(entry) = &mut entry {
                 entry.outcome = match &answered {
                     Ok(_) => Outcome::Done(job),
@@ -353,7 +352,7 @@ impl Calls {
                 let peer = self.service.peer_usage(&tenant.scope);
                 control
                     .scopes
-                    .provide(&tenant.scope, need, peer, intent::is_dry_run())
+                    .provide(&tenant.scope, need, peer, is_dry_run(&request))
                     .boxed()
                     .await
                     .map_err(status)?
@@ -361,9 +360,10 @@ impl Calls {
             None => None,
         };
         request.extensions_mut().insert(tenant.scope.clone());
-        let answered =
-            intent::within_scope(tenant.scope.label(), self.run_checked(actor, Some(&tenant.scope), request))
-                .await;
+        if let Some(intent) = request.extensions_mut().get_mut::<Intent>() {
+            intent.scope = Some(tenant.scope.label());
+        }
+        let answered = self.run_checked(actor, Some(&tenant.scope), request).await;
         if let Some(claim) = claim {
             control.scopes.release(claim).await;
         }
@@ -377,27 +377,24 @@ impl Calls {
     async fn run_checked<C: Call>(
         &self,
         actor: &Actor,
-        scope: Option<&Scope>,
-        mut request: Request<C>,
+        scope: Option<&Scope>, request: Request<C>,
     ) -> Answer<C::Response> {
         if let Some(labelling) = request.get_ref().labelling().filter(|_| actor.way != CallSource::Member) {
             let checked =
                 Authority { role: actor.role, scope }.check(&self.service.control.core.state(), labelling);
             checked.map_err(|reason| error::status(Code::PermissionDenied, reason))?;
         }
-        if intent::is_dry_run() {
+        if is_dry_run(&request) {
             // Some dry runs are audited, because they connect to something.
             let mut own = request.get_ref().clone();
             if intent::dry_run_field(&mut own).map(|field| *field = true).is_some() {
                 self.audit_result(actor, own.audit(), None);
             }
         }
-        request.extensions_mut().insert(Direct);
-        let running = intent::with_claims(intent::claims_of(&request), C::run(&self.service, request));
-        running.map_err(explain_connection_error).boxed().await
+        C::run(&self.service, request).map_err(explain_connection_error).boxed().await
     }
 
-    fn allowance(&self, wanted: Intent) -> Allowance {
+    fn allowance(&self, wanted: &Intent) -> Allowance {
         let service = self.service.clone();
         let facts = move || {
             let service = service.clone();
@@ -472,9 +469,13 @@ pub(crate) fn role_of<T>(request: &Request<T>) -> Role {
     request.extensions().get::<Actor>().map_or(Role::Viewer, |actor| actor.role)
 }
 
+fn is_dry_run<T>(request: &Request<T>) -> bool {
+request.extensions().get::<Intent>().is_some_and(|intent| intent.is_dry_run)
+}
+
 /// The scope of the token whose call the other node has forwarded.
 pub(crate) fn forwarded_scope<T>(request: &Request<T>) -> Option<Scope> {
-    let label = intent::scope_of(request)?;
+    let label = Intent::of(request)?.scope?;
     let (key, value) = label.split_once('=')?;
     Some(Scope { key: key.to_owned(), value: value.to_owned(), quota_bytes: None })
 }
@@ -586,8 +587,9 @@ macro_rules! calls {
                     audited(format!("volume import{volume}{}", flag(wanted.accepts_loss, "accept-loss")))
                 };
                 self.admit(&actor, Role::Administrator, act("").as_deref(), "write_volume")?;
-                request.extensions_mut().insert(self.allowance(wanted));
-                let answered = wanted.carry_out(self.service.write_volume(request)).await;
+                request.extensions_mut().insert(self.allowance(&wanted));
+                request.extensions_mut().insert(wanted.clone());
+                let answered = self.service.write_volume(request).await;
                 let written = answered.as_ref().ok().and_then(|answer| answer.extensions().get::<WrittenVolume>());
                 let volume = written.map(|written| format!(" {}", written.0)).unwrap_or_default();
                 self.audit_result(&actor, act(&volume), answered.as_ref().err());
@@ -600,11 +602,20 @@ macro_rules! calls {
             ///
             /// # Errors
             /// Those of the service. A malformed request is an invalid argument.
-            pub async fn call(&self, actor: Actor, name: &str, mut request: Value) -> Result<JsonAnswer, Status> {
+            pub async fn call(&self, actor: Actor, name: &str, request: Value) -> Result<JsonAnswer, Status> {
+                self.call_with(Intent::default(), actor, name, request).await
+            }
+
+            /// The same under an intent.
+            ///
+            /// # Errors
+            /// A dry run ends with its plan: see [`plan_of`].
+            pub async fn call_with(&self, intent: Intent, actor: Actor, name: &str, mut request: Value) -> Result<JsonAnswer, Status> {
                 match name {
                     $($(stringify!($method) if !$Request::ROUTES.is_empty() => {
                         $Request::complete(&mut request, &self.service.control.core.state());
-                        let request = parsed::<$Request>(request, actor)?;
+                        let mut request = parsed::<$Request>(request, actor)?;
+                        request.extensions_mut().insert(intent);
                         $json(Management::$method(self, request).await?)
                     })?)*
                     _ => Err(error::status(Code::Unimplemented, message!("call-unknown", name))),
@@ -613,8 +624,9 @@ macro_rules! calls {
 
             /// Makes the call within a request as a dry run.
             pub(crate) fn plan_encoded(&self, request: Request<PlanCallRequest>) -> BoxFuture<'_, Answer<Impact>> {
-                let wanted = Intent::of(&request).unwrap_or_default();
-                let (metadata, extensions, PlanCallRequest { call: name, request }) = request.into_parts();
+                let wanted = Intent { is_dry_run: true, ..Intent::of(&request).unwrap_or_default() };
+                let (metadata, mut extensions, PlanCallRequest { call: name, request }) = request.into_parts();
+                extensions.insert(wanted.clone());
                 let call = async move {
                     match name.as_str() {
                         $(stringify!($method) if $Request::IS_CHANGE => {
@@ -624,12 +636,12 @@ macro_rules! calls {
                         "write_volume" => {
                             let actor = actor_of(&mut Request::from_parts(metadata, extensions, ()))?;
                             self.admit(&actor, Role::Administrator, None, &name)?;
-                            self.service.plan_import(&intent::decode(&request)?).await.map(drop)
+                            self.service.plan_import(&intent::decode(&request)?, Some(&wanted)).await.map(drop)
                         }
                         _ => Err(error::status(Code::InvalidArgument, message!("call-unknown", name))),
                     }
                 };
-                Box::pin(async move { plan_of(wanted.dry_run(call).await).map(Response::new) })
+                Box::pin(async move { plan_of(call.await).map(Response::new) })
             }
 
             /// Whether a call can be made by name.

@@ -54,7 +54,8 @@ impl ManagementService {
         request: Request<Streaming<WriteVolumeRequest>>,
     ) -> Result<Response<Answers<WriteVolumeResponse>>, Status> {
         let was_forwarded = is_forwarded(&request);
-        let allowance = request.extensions().get().cloned().unwrap_or(Allowance::Unlimited);
+        let intent = request.extensions().get::<gemel_rpc::intent::Intent>().cloned();
+let allowance = request.extensions().get().cloned().unwrap_or(Allowance::Unlimited);
         let mut pieces = request.into_inner();
         let first = pieces.message().await?;
         let first =
@@ -81,10 +82,10 @@ impl ManagementService {
                 }
             });
             let mut request = forwarded(ReceiverStream::new(receiver));
-            gemel_rpc::intent::current().unwrap_or_default().attach(&mut request);
+            intent.unwrap_or_default().attach(&mut request);
             return relay(other.write_volume(request).await).map(named);
         }
-        let resumes = self.plan_import(&first).await?;
+        let resumes = self.plan_import(&first, intent.as_ref()).await?;
         let answers = self
             .control
             .imports

@@ -43,7 +43,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 pub use self::forwarding::PEER_QUERY_TIMEOUT;
 pub(crate) use self::forwarding::explain_connection_error;
 use self::forwarding::{forward_or, merge};
-pub(crate) use self::planning::{Direct, NewEntry};
+pub(crate) use self::planning::NewEntry;
 use self::planning::{Finish, carry_out};
 use super::calls::audit::{audited, flag, forced, option, seconds, size, source_argument, switch};
 use super::calls::effects::Labelling;

@@ -54,7 +54,7 @@ pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Resul
                 let result = json!({ "result": "allowed", "name": shown, "volume": volume, "target": target, "lun": lun, "wwid": wwid });
                 output.one(&result, |_| text.clone())
             };
-            selection::each(volumes, allow).await?;
+            selection::each(output, volumes, allow).await?;
             if force {
                 show_alerts(client, "duplicate-namespace").await;
             }
@@ -74,7 +74,7 @@ pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Resul
                 }
                 output.done("denied", &shown)
             };
-            selection::each(volumes, deny).await
+            selection::each(output, volumes, deny).await
         }
         AccessVerb::List { volume } => {
             let request = ListAccessRequest { volume: volume.unwrap_or_default() };

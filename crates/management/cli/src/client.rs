@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tonic::transport::{Channel, Endpoint};
 
+use gemel_rpc::intent::Intent;
 use super::error::{CliError, connection_error};
 use super::local_socket;
 use gemel_peer::link::root_cause;
@@ -25,17 +26,22 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection to a node.
 pub type Client = ManagementClient<Channel>;
 
-/// How to reach the cluster: the options `--cluster` and `--identity`.
+/// How to reach the cluster, and what to ask of it: the options that all commands have.
 #[derive(Clone, Copy)]
 pub(crate) struct Endpoints<'a> {
     pub addresses: &'a [String],
     pub identity: Option<&'a Path>,
+pub is_dry_run: bool,
+pub accepts_loss: bool,
 }
 
 impl Endpoints<'_> {
     /// Connects to any node that responds, which may change from call to call.
     pub async fn connect(self) -> Result<Client, CliError> {
-        connect(self.addresses, self.identity).await
+        let mut client = connect(self.addresses, self.identity).await?;
+        client.intent = Some(Intent { is_dry_run: self.is_dry_run, accepts_loss: self.accepts_loss, ..Intent::default() });
+        client.warn = Some(|warning| gemel_service::terminal::notice(&format!("warning: {warning}")));
+        Ok(client)
     }
 }
 

@@ -36,16 +36,15 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
         return Err(CliError::usage("this command has no dry run: nothing was done"));
     }
     let output = Output { json: arguments.json };
-    impact::run(
-        (arguments.dry_run, arguments.accept_loss),
-        output,
-        Box::pin(dispatch(arguments, output, setup)),
-    )
-    .await
+    match impact::print_plan(output, Box::pin(dispatch(arguments, output, setup)).await) {
+        Err(CliError::Planned(_)) if output.is_json() => Ok(0),
+        Err(CliError::Planned(_)) => print("Dry run: nothing was changed.\n").map(|()| 0),
+        result => result,
+    }
 }
 
 async fn dispatch(arguments: Arguments, output: Output, setup: RunSetup) -> Result<u8, CliError> {
-    let endpoints = Endpoints { addresses: &arguments.cluster, identity: arguments.identity.as_deref() };
+    let endpoints = Endpoints { addresses: &arguments.cluster, identity: arguments.identity.as_deref(), is_dry_run: arguments.dry_run, accepts_loss: arguments.accept_loss };
     let client = || endpoints.connect();
     match arguments.noun {
         Noun::Setup(wanted) => setup(wanted).await?,
@@ -202,7 +201,8 @@ async fn run_node(client: &mut Client, output: Output, verb: NodeVerb) -> Result
             let is_confirmed = host::check_last_paths(client, node.as_deref(), yes || force).await?;
             let request =
                 ShutdownNodeRequest { node: node.clone().unwrap_or_default(), force, ..Default::default() };
-            gemel_rpc::intent::accepting_loss_if(is_confirmed, client.shutdown_node(request)).await?;
+            client.intent.get_or_insert_default().accepts_loss |= is_confirmed;
+client.shutdown_node(request).await?;
             let text = match &node {
                 Some(node) => format!("node {node} is shutting down"),
                 None => "the node is shutting down".to_owned(),
@@ -214,7 +214,7 @@ async fn run_node(client: &mut Client, output: Output, verb: NodeVerb) -> Result
 
 async fn run_force(client: &mut Client, output: Output, verb: ForceVerb) -> Result<(), CliError> {
     let ForceVerb::Primary { volume, on, confirm } = verb;
-    prompt::confirm_by_name(&volume, confirm, || {
+    prompt::confirm_by_name(client, &volume, confirm, || {
         format!(
             "Node {on} is missing the latest writes to volume {volume}. They will be permanently lost, even if \
              the node that has them comes back.\nThat node must be powered off now, or hosts may write to both."

@@ -24,6 +24,9 @@ pub enum CliError {
     /// Writing to standard output failed.
     #[error("cannot write to standard output: {0}")]
     Output(std::io::Error),
+    /// No failure: a dry run has reached a change, and what follows would take it for granted. With the plan, until that is printed.
+    #[error("nothing was changed")]
+    Planned(Option<Box<gemel_rpc::management::Impact>>),
 }
 
 impl CliError {
@@ -42,6 +45,7 @@ impl CliError {
             Self::Refused(_) => REFUSED,
             Self::Unreachable(_) => UNREACHABLE,
             Self::Local(_) | Self::Output(_) => LOCAL,
+Self::Planned(_) => 0,
         }
     }
 
@@ -58,6 +62,10 @@ pub(crate) fn connection_error(status: &tonic::Status) -> Option<String> {
 
 impl From<tonic::Status> for CliError {
     fn from(status: tonic::Status) -> Self {
+        let status = match gemel_rpc::intent::plan_of(Err::<(), _>(status)) {
+            Ok(plan) => return Self::Planned(Some(Box::new(plan))),
+            Err(status) => status,
+        };
         let message =
             gemel_service::terminal::line(&gemel_message::with_os_error(&gemel_rpc::error::message(&status)));
         let unreachable = |cause| {

@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 
+use gemel_rpc::intent::Intent;
 use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
@@ -176,7 +177,7 @@ pub async fn reservations(
     let ReservationVerb::Clear { volume, confirm } = verb else {
         return output.list(&listed.reservations, reservation_table);
     };
-    prompt::confirm_at_terminal(&volume, confirm, || {
+    prompt::confirm_at_terminal(client, &volume, confirm, || {
         let held = reservation_table(&listed.reservations);
         format!(
             "{held}These will be removed. A fenced host that is still running can then write to {volume} and corrupt it."
@@ -206,7 +207,10 @@ pub(crate) async fn check_last_paths(
                 .map(|member| member.name)
         }
     };
-    warn_of_last_paths(nodes.iter().filter(|node| Some(&node.name) == name.as_ref()), is_confirmed)
+    let Intent { is_dry_run, accepts_loss, .. } = client.intent.clone().unwrap_or_default();
+let (stopped, is_confirmed) = (nodes.iter().filter(|node| Some(&node.name) == name.as_ref()), is_confirmed || accepts_loss);
+// A dry run asks nothing, and so confirms nothing.
+warn_of_last_paths(stopped, is_confirmed || is_dry_run).map(|answer| if is_dry_run { is_confirmed } else { answer })
 }
 
 /// The nodes, with the hosts that depend on each at this moment.
@@ -231,9 +235,8 @@ pub(crate) fn warn_of_last_paths<'a>(
         node.last_path_hosts.iter().for_each(|host| terminal::notice(&format!("  {host}")));
         is_any = true;
     }
-    let is_confirmed = is_confirmed || gemel_rpc::intent::current().is_some_and(|intent| intent.accepts_loss);
-    match is_confirmed || !is_any || gemel_rpc::intent::is_dry_run() {
-        true => Ok(is_confirmed),
+    match is_confirmed || !is_any {
+true => Ok(is_confirmed),
         false if prompt::is_interactive() => prompt::confirm("Continue?").map(|()| true),
         false => Err(CliError::Refused("nothing was done: to cut these hosts off, add --yes".to_owned())),
     }

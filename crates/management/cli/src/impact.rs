@@ -10,38 +10,23 @@ use super::cluster::args::ClusterVerb;
 use super::commands::Output;
 use super::error::CliError;
 use gemel_model::impact::Verdict;
-use gemel_rpc::intent::{self, DryRun, Intent};
+use gemel_rpc::intent;
 use gemel_rpc::management::{GetImpactRequest, Impact};
 use gemel_service::terminal;
 
-/// Runs a command, or prints the plans of its first changes.
-pub async fn run(
-    (is_dry_run, accepts_loss): (bool, bool),
-    output: Output,
-    command: impl Future<Output = Result<u8, CliError>>,
-) -> Result<u8, CliError> {
-    let intent = Intent {
-        accepts_loss,
-        revision: None,
-        warn: Some(|warning| terminal::notice(&format!("warning: {warning}"))),
-    };
-    if !is_dry_run {
-        return intent.carry_out(command).await;
-    }
-    let DryRun { plans, result } = intent::with_claims(Vec::new(), intent.dry_run(command)).await;
-    plans.iter().try_for_each(|plan| output.one(plan, plan_text))?;
-    if result.is_none() && !output.is_json() {
-        super::commands::print("Dry run: nothing was changed.\n")?;
-    }
-    result.unwrap_or(Ok(0))
+/// Prints the plan with which a command or one of its steps has ended, if any.
+pub(crate) fn print_plan<T>(output: Output, result: Result<T, CliError>) -> Result<T, CliError> {
+    let Err(CliError::Planned(Some(plan))) = result else { return result };
+    output.one(&*plan, plan_text).and(Err(CliError::Planned(None)))
 }
 
-/// Makes the dry run of a call whose command has printed a plan of its own. The call's plan goes to the error stream.
-pub(crate) async fn check<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<(), CliError> {
-    let DryRun { plans, result } = intent::current().unwrap_or_default().dry_run(call).await;
-    let notable = plans.iter().filter(|plan| plan.verdict != Verdict::GoesAhead.name());
-    notable.for_each(|plan| plan_text(plan).lines().for_each(terminal::notice));
-    Ok(result.transpose().map(drop)?)
+/// Ends the dry run of a command that has printed a plan of its own. The plan of its call goes to the error stream.
+pub(crate) fn check<T>(answered: Result<T, tonic::Status>) -> Result<(), CliError> {
+    let plan = intent::plan_of(answered)?;
+    if plan.verdict != Verdict::GoesAhead.name() {
+        plan_text(&plan).lines().for_each(terminal::notice);
+    }
+    Ok(())
 }
 
 /// Whether a command changes things only through the node's management service, which makes the dry run.
@@ -81,26 +66,22 @@ pub async fn of_failures(client: &mut Client, output: Output, failures: Vec<Stri
 
 /// Warns of what gives way to an image's data, on `node` or else on both. That is an estimate, because zeros take no
 /// space. The node stops the import if it comes true.
-pub(crate) async fn warn_of_import(client: &mut Client, file: &Path, node: Option<String>) {
+pub(crate) async fn warn_of_import(client: &mut Client, output: Output, file: &Path, node: Option<String>) -> Result<(), CliError> {
     let written_bytes = file.metadata().map_or(0, |file| file.blocks() * 512);
     let request =
         GetImpactRequest { failures: Vec::new(), written_bytes, written_node: node.unwrap_or_default() };
     // The import does not depend on this warning.
     let impact = client.get_impact(request).await.map(tonic::Response::into_inner).unwrap_or_default();
     let act = format!("storing {} of {}", gemel_rpc::size::show(written_bytes), file.display());
-    if !intent::is_dry_run() {
+    if !client.is_dry_run() {
         impact.consequences.iter().for_each(|consequence| {
             terminal::notice(&format!("warning: after {act}: {}", consequence.message))
         });
     } else if !impact.consequences.is_empty() {
-        intent::step(intent::end_with::<()>(Impact {
-            act,
-            verdict: Verdict::Warns.name().to_owned(),
-            lines: gemel_rpc::text::plan([gemel_model::space::import_would_stop()], false).lines,
-            ..impact
-        }))
-        .await;
+        let lines = gemel_rpc::text::plan([gemel_model::space::import_would_stop()], false).lines;
+        output.one(&Impact { act, verdict: Verdict::Warns.name().to_owned(), lines, ..impact }, plan_text)?;
     }
+    Ok(())
 }
 
 fn plan_text(plan: &Impact) -> String {

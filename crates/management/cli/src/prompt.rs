@@ -1,15 +1,14 @@
 //! Confirmation prompts. They go to standard error, so that they are visible even if the output is redirected.
 #![allow(clippy::print_stderr)] // the questions are escaped here
 
+use super::client::Client;
 use super::error::{CliError, Context};
-use gemel_rpc::intent::is_dry_run;
+
 use gemel_service::{small_file, terminal};
 
 /// Asks a question that must be answered with yes.
 pub fn confirm(question: &str) -> Result<(), CliError> {
-    if is_dry_run() {
-        return Ok(());
-    }
+    
     eprint!("{} [y/N] ", terminal::page(question, &()));
     match read_line()?.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
@@ -18,17 +17,17 @@ pub fn confirm(question: &str) -> Result<(), CliError> {
 }
 
 /// Requires the volume's name as confirmation before an operation that loses data.
-pub(crate) fn confirm_by_name(
+pub(crate) fn confirm_by_name(client: &Client,
     volume: &str,
     given: Option<String>,
     warning: impl FnOnce() -> String,
 ) -> Result<(), CliError> {
     let what = if volume.contains('=') { "label" } else { "volume name" };
-    confirm_typed(what, volume, given, warning)
+    confirm_typed(client, what, volume, given, warning)
 }
 
 /// The same for any name. `what` says what it names.
-pub(crate) fn confirm_typed(
+pub(crate) fn confirm_typed(client: &Client,
     what: &str,
     name: &str,
     given: Option<String>,
@@ -36,7 +35,7 @@ pub(crate) fn confirm_typed(
 ) -> Result<(), CliError> {
     let given = match given {
         Some(given) => given,
-        None if is_dry_run() => return Ok(()),
+        None if client.is_dry_run() => return Ok(()),
         None => {
             eprintln!("{}\nType the {what} to continue:", terminal::page(&warning(), &()));
             read_line()?
@@ -49,12 +48,12 @@ pub(crate) fn confirm_typed(
 }
 
 /// Like [`confirm_by_name`], but a script is not prompted.
-pub(crate) fn confirm_at_terminal(
+pub(crate) fn confirm_at_terminal(client: &Client,
     volume: &str,
     given: Option<String>,
     warning: impl FnOnce() -> String,
 ) -> Result<(), CliError> {
-    if given.is_some() || is_interactive() { confirm_by_name(volume, given, warning) } else { Ok(()) }
+    if given.is_some() || is_interactive() { confirm_by_name(client, volume, given, warning) } else { Ok(()) }
 }
 
 /// Whether somebody can answer.

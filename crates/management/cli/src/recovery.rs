@@ -99,7 +99,7 @@ pub(super) async fn promote(
     };
     if dry_run {
         output.one(&planned, show)?;
-        return crate::impact::check(client.promote_by_label(request)).await;
+        return crate::impact::check(client.promote_by_label(request).await);
     }
     if planned.missing_disks > 0 && !partial {
         output.one(&planned, show)?;
@@ -107,7 +107,7 @@ pub(super) async fn promote(
             "disks are missing, so nothing was promoted. Rename any volume that is in the way, or promote the rest with --partial",
         ));
     }
-    prompt::confirm_by_name(&confirmed, confirm, || {
+    prompt::confirm_by_name(client, &confirmed, confirm, || {
         format!(
             "{}The ready disks become writable. Make sure that no host uses their source.",
             show(&planned)
@@ -189,7 +189,7 @@ pub(super) async fn reverse(
     confirm: Option<String>,
     wait: bool,
 ) -> Result<Listed, CliError> {
-    prompt::confirm_at_terminal(&label, confirm, || {
+    prompt::confirm_at_terminal(client, &label, confirm, || {
         "The remote's copies are overwritten once its administrator agrees. They are kept as snapshots."
             .to_owned()
     })?;
@@ -204,7 +204,7 @@ pub(super) async fn accept(
     remote: String,
     confirm: Option<String>,
 ) -> Result<Listed, CliError> {
-    prompt::confirm_at_terminal(&label, confirm, || {
+    prompt::confirm_at_terminal(client, &label, confirm, || {
         format!(
             "The volumes with {label} become read-only, and {remote} overwrites them. They are kept as snapshots."
         )
@@ -222,7 +222,7 @@ pub(super) async fn prune(
     let request = |dry_run| PruneReplicasRequest { name: remote.clone(), older_than_seconds, dry_run };
     let mut replicas = client.prune_replicas(request(true)).await?.into_inner().replicas;
     if !dry_run && replicas.iter().any(|replica| replica.state == "due") {
-        prompt::confirm_typed("remote's name", &remote, confirm, || {
+        prompt::confirm_typed(client, "remote's name", &remote, confirm, || {
             format!("{}The replicas of {remote} that are due are deleted.", show_orphans(&replicas))
         })?;
         replicas = client.prune_replicas(request(false)).await?.into_inner().replicas;

@@ -45,7 +45,7 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     let RehearseOptions { label, from, max_age, at, every, end, force } = options;
     if end {
-        prompt::confirm_at_terminal(&label, None, || {
+        prompt::confirm_at_terminal(client, &label, None, || {
             "The clones of the rehearsal are deleted permanently, with all that was written to them."
                 .to_owned()
         })?;

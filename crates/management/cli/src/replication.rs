@@ -239,7 +239,7 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
                     "Volume {volume} becomes read-only, and {remote} overwrites it. It is kept as a snapshot."
                 )
             };
-            prompt::confirm_at_terminal(&volume, confirm, warning)?;
+            prompt::confirm_at_terminal(client, &volume, confirm, warning)?;
             client.accept_replication(AcceptReplicationRequest { volume, remote }).await?
         }
     };
@@ -262,7 +262,7 @@ async fn promote(client: &mut Client, volume: &str, confirm: Option<String>) -> 
             "These volumes become writable, and stop following their source. Make sure that no host uses it."
         }
     };
-    prompt::confirm_by_name(volume, confirm, || format!("{}{effect}", replications(&before)))?;
+    prompt::confirm_by_name(client, volume, confirm, || format!("{}{effect}", replications(&before)))?;
     let mut listed = client.promote_replica(PromoteReplicaRequest { volume: volume.to_owned() }).await?;
     let mut watch = StallDetector::default();
     while let Some(slow) =
@@ -316,7 +316,7 @@ async fn reverse(
             "The remote's copy of {volume} is overwritten once its administrator agrees. It is kept as a snapshot."
         )
     };
-    prompt::confirm_at_terminal(volume, confirm, warning)?;
+    prompt::confirm_at_terminal(client, volume, confirm, warning)?;
     let request = ReverseReplicationRequest { volume: volume.to_owned(), remote: to.unwrap_or_default() };
     let before = list(client, volume).await.map(|listed| listed.into_inner().replications);
     let started = client.reverse_replication(request).await?;

@@ -1,9 +1,11 @@
 //! Commands for several volumes: a list of names, and `label:KEY=VALUE` for all volumes with a label.
 
 use super::client::Client;
+use super::commands::Output;
 use super::error::CliError;
 use super::host;
-use gemel_rpc::intent;
+use super::impact::print_plan;
+
 use gemel_rpc::management::ListVolumesRequest;
 use gemel_service::terminal;
 
@@ -39,27 +41,24 @@ pub async fn names(client: &mut Client, typed: &[String], deleted: bool) -> Resu
 }
 
 /// Runs `act` for each name. It goes on after a refusal, and reports each on standard error.
-pub async fn each(
+pub async fn each(output: Output,
     names: Vec<String>,
     act: impl AsyncFnMut(String) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    among(names.len(), names, act).await
+    among(output, names.len(), names, act).await
 }
 
 /// The same for some of `count` volumes.
-async fn among(
+async fn among(output: Output,
     count: usize,
     names: Vec<String>,
     mut act: impl AsyncFnMut(String) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let (mut refused, mut is_planned) = (0, false);
     for name in names {
-        let Some(outcome) = intent::step(act(name.clone())).await else {
-            is_planned = true;
-            continue;
-        };
-        match outcome {
-            Err(CliError::Refused(reason)) if count > 1 => {
+        match print_plan(output, act(name.clone()).await) {
+Err(CliError::Planned(_)) => is_planned = true,
+Err(CliError::Refused(reason)) if count > 1 => {
                 terminal::notice(&format!("{name}: {}", gemel_message::Message::plain(reason)));
                 refused += 1;
             }
@@ -69,16 +68,11 @@ async fn among(
     if refused > 0 {
         return Err(CliError::Refused(format!("refused for {refused} of {count} volumes")));
     }
-    if is_planned {
-        // What follows would take the changes for granted.
-        intent::end_dry_run().await;
-    }
-    Ok(())
+    if is_planned { Err(CliError::Planned(None)) } else { Ok(()) }
 }
 
 /// Changes volumes with one call for those of each node. A part that is refused is halved, down to volumes that `one` reports.
-pub async fn together(
-    client: &mut Client,
+pub async fn together(client: &mut Client, output: Output,
     names: Vec<String>,
     mut many: impl AsyncFnMut(&mut Client, &[String]) -> Result<(), CliError>,
     mut one: impl AsyncFnMut(&mut Client, String) -> Result<(), CliError>,
@@ -95,22 +89,18 @@ pub async fn together(
         Vec::from_iter(parts.iter().filter(|(primary, _)| primary.is_some()).map(|(_, part)| &part[..]));
     let mut done = std::collections::BTreeSet::new();
     while let Some(part) = due.pop() {
-        match intent::step(many(client, part)).await {
-            None | Some(Ok(())) => done.extend(part),
-            Some(Err(CliError::Refused(_))) if part.len() > MAX_SINGLE_CALLS => {
+        match print_plan(output, many(client, part).await) { Ok(()) | Err(CliError::Planned(_)) => done.extend(part),
+            Err(CliError::Refused(_)) if part.len() > MAX_SINGLE_CALLS => {
                 let (first, second) = part.split_at(part.len() / 2);
                 due.extend([second, first]);
             }
-            Some(Err(CliError::Refused(_))) => {}
-            Some(Err(error)) => return Err(error),
+            Err(CliError::Refused(_)) => {}
+            Err(error) => return Err(error),
         }
     }
     let rest = Vec::from_iter(names.iter().filter(|name| !done.contains(name)).cloned());
-    among(names.len(), rest, async |name| one(client, name).await).await?;
-    if !done.is_empty() {
-        intent::end_dry_run().await;
-    }
-    Ok(())
+    among(output, names.len(), rest, async |name| one(client, name).await).await?;
+    if client.is_dry_run() && !done.is_empty() { Err(CliError::Planned(None)) } else { Ok(()) }
 }
 
 /// So few volumes get a call and a plan each.

@@ -186,7 +186,7 @@ pub(super) async fn run(client: &mut Client, output: Output, verb: SnapshotVerb)
                     .await?;
                 output.done("deleted", &shown)
             };
-            selection::each(volumes, delete).await
+            selection::each(output, volumes, delete).await
         }
         SnapshotVerb::Rollback(arguments) => restore::roll_back(client, output, arguments).await,
         SnapshotVerb::Diff(arguments) => image::diff(client, output, arguments).await,

@@ -151,7 +151,7 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
         VolumeVerb::Import(arguments) => return image::import(client, output, arguments).await,
         VolumeVerb::Delete { names, force, confirm, purge, deferred } => {
             let names = selection::names(client, &names, false).await?;
-            confirm_deletion(&names, confirm, purge)?;
+            confirm_deletion(client, &names, confirm, purge)?;
             return delete(
                 client,
                 output,
@@ -162,12 +162,12 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
         }
         VolumeVerb::Purge { names, confirm } => {
             let names = selection::names(client, &names, true).await?;
-            confirm_deletion(&names, confirm, true)?;
+            confirm_deletion(client, &names, confirm, true)?;
             let purge = async |name: String| {
                 client.purge_volume(PurgeVolumeRequest { name: name.clone() }).await?;
                 output.done("purged", &name)
             };
-            return selection::each(names, purge).await;
+            return selection::each(output, names, purge).await;
         }
     };
     output.one(&volume.into_inner(), show::volume)
@@ -180,7 +180,7 @@ async fn set_mirror(
     is_on: bool,
     plan: PlanOptions,
 ) -> Result<(), CliError> {
-    selection::each(selection::names(client, typed, false).await?, async |name: String| {
+    selection::each(output, selection::names(client, typed, false).await?, async |name: String| {
         let call = async |dry_run| {
             client.set_mirror(SetMirrorRequest { name: name.clone(), mirrored: Some(is_on), dry_run }).await
         };
@@ -204,7 +204,7 @@ pub async fn for_each(
 ) -> Result<(), CliError> {
     let names = selection::names(client, typed, deleted).await?;
     let text = text_for(&names);
-    selection::each(names, async |name| output.one(act(client, name).await?.get_ref(), text)).await
+    selection::each(output, names, async |name| output.one(act(client, name).await?.get_ref(), text)).await
 }
 
 /// Moves the volumes one by one, so that the progress shows.
@@ -230,15 +230,15 @@ async fn rebalance(client: &mut Client, output: Output, dry_run: bool) -> Result
             format!("{verb} {} to node {to}\n", step.volume)
         })
     };
-    selection::each(moves.into_iter().map(|step| step.volume).collect(), act).await
+    selection::each(output, moves.into_iter().map(|step| step.volume).collect(), act).await
 }
 
-fn confirm_deletion(names: &[String], given: Option<String>, is_purged: bool) -> Result<(), CliError> {
+fn confirm_deletion(client: &Client, names: &[String], given: Option<String>, is_purged: bool) -> Result<(), CliError> {
     let (word, volumes) = match names {
         [name] => (name.clone(), format!("volume {name}")),
         names => (names.len().to_string(), format!("{} volumes ({})", names.len(), host::some_of(names))),
     };
-    prompt::confirm_at_terminal(&word, given, || match is_purged {
+    prompt::confirm_at_terminal(client, &word, given, || match is_purged {
         true => format!("All data on {volumes}, including snapshots, will be permanently lost."),
         false => format!(
             "This deletes {volumes}, with snapshots. They are kept for a day, but only if the pool has space."
@@ -267,7 +267,7 @@ async fn set(
     };
     let one =
         async |client: &mut Client, name| output.one(client.set_volume(of(name)).await?.get_ref(), text);
-    selection::together(client, names, many, one).await
+    selection::together(client, output, names, many, one).await
 }
 
 /// Several volumes get a line each, not a page.
@@ -296,7 +296,7 @@ async fn delete(
     let one = async |client: &mut Client, name: String| {
         report_deletion(output, &name, client.delete_volume(of(name.clone())).await?.into_inner())
     };
-    selection::together(client, names, many, one).await
+    selection::together(client, output, names, many, one).await
 }
 
 fn report_deletion(

@@ -18,7 +18,7 @@ use super::dialog::{Dialog, Field};
 use super::layout::{Content, Page, Unavailable};
 use super::visitor::SignedInUser;
 use super::widgets::card;
-use gemel_api::calls::{Calls, plan_of};
+use gemel_api::calls::Calls;
 use gemel_message::message;
 use gemel_rpc::intent::{self, Intent};
 use gemel_rpc::management::management_server::Management;
@@ -87,8 +87,8 @@ fn has_side_effects(plan: &Impact) -> bool {
 }
 
 async fn plan(form: &Submission, call: &Call, request: &Map<String, Value>) -> Result<Impact, Refusal> {
-    let planning = form.call(call.name, Value::Object(request.clone()));
-    plan_of(Intent::default().dry_run(planning).await)
+    let intent = Intent { is_dry_run: true, ..Intent::default() };
+Ok(intent::plan_of(form.call_with(intent, call.name, Value::Object(request.clone())).await)?)
 }
 
 /// One word for each loss of each volume.

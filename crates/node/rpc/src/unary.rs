@@ -3,6 +3,7 @@
 //! tonic's transport is generic over the messages, so each crate that makes or serves the calls would compile it once for every
 //! call. On bytes it is compiled once, and the messages' encoding only here. The protocol is the same.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use prost::bytes::{Buf, BufMut, Bytes};
@@ -11,8 +12,8 @@ use tonic::codegen::{Body, BoxFuture, StdError, http};
 use tonic::server::UnaryService;
 use tonic::{GrpcMethod, Request, Response, Status, client, server};
 
-use crate::intent;
-use crate::management::{Impact, PlanCallRequest};
+use crate::intent::{self, Intent};
+use crate::management::{Impact, Plan, PlanCallRequest};
 
 /// The request or response of a unary call.
 pub(crate) trait Wire: Sized {
@@ -36,32 +37,34 @@ macro_rules! wire {
 
 include!(concat!(env!("OUT_DIR"), "/wire.rs"));
 
-/// Makes the call with this name and path, under the task's [`intent`].
+/// Makes the call with this name and path, under the client's intent. Only a command line has `warn`: a node passes warnings on.
 pub(crate) async fn call<T>(
     client: &mut client::Grpc<T>,
-    (name, path): (&'static str, &'static str),
+(intent, warn): (&mut Option<Intent>, Option<fn(&str)>),
+(name, path): (&'static str, &'static str),
     mut request: Request<Bytes>,
 ) -> Result<Response<Bytes>, Status>
 where
     T: client::GrpcService<tonic::body::Body>,
     T::ResponseBody: Body<Data = Bytes, Error: Into<StdError> + Send> + Send + 'static,
 {
-    let Some(intent) = intent::current().filter(|_| intent::changes(name)) else {
+    let Some(intent) = intent.as_mut().filter(|_| intent::changes(name)) else {
         return send(client, path, request).await;
     };
     intent.attach(&mut request);
-    let plans_itself = intent.is_client() && request.extensions().get::<OwnDryRun>().is_some();
-    if intent::is_dry_run() && !plans_itself {
+    let plans_itself = warn.is_some() && request.extensions().get::<OwnDryRun>().is_some();
+    if intent.is_dry_run && !plans_itself {
         let request = request
             .map(|request| PlanCallRequest { call: name.to_owned(), request: request.into() }.to_bytes());
         let plan = send(client, "/gemel.management.v1.Management/PlanCall", request).await?;
-        return intent::end_with(Impact::from_bytes(plan.get_ref())?).await;
+        let plan = Impact::from_bytes(plan.get_ref())?;
+        intent.add_claims(&plan.claims);
+        return Err(intent::planned(&plan));
     }
     let response = send(client, path, request).await?;
-    intent
-        .warn
-        .iter()
-        .for_each(|warn| crate::warnings::of(&response).iter().for_each(|warning| warn(warning)));
+    if let Some(warn) = warn {
+        crate::warnings::of(&response).iter().for_each(|warning| warn(warning));
+    }
     Ok(response)
 }
 
@@ -127,9 +130,16 @@ pub(crate) fn encode_response<M: Wire>(response: Response<M>) -> Response<Bytes>
     Response::from_parts(metadata, message.to_bytes(), extensions)
 }
 
-pub(crate) fn decode_response<M: Wire>(response: Response<Bytes>) -> Result<Response<M>, Status> {
+pub(crate) fn decode_response<M: Wire + 'static>(
+    response: Response<Bytes>,
+    intent: &mut Option<Intent>,
+) -> Result<Response<M>, Status> {
     let (metadata, bytes, extensions) = response.into_parts();
-    Ok(Response::from_parts(metadata, M::from_bytes(&bytes)?, extensions))
+    let message = M::from_bytes(&bytes)?;
+    if let Some((plan, intent)) = (&message as &dyn Any).downcast_ref::<Plan>().zip(intent.as_mut()) {
+        intent.add_claims(&plan.claims);
+    }
+    Ok(Response::from_parts(metadata, message, extensions))
 }
 
 /// gRPC reports a message that cannot be parsed as INTERNAL.

@@ -12,12 +12,9 @@ use gemel_control::control::{Review, Terms};
 use gemel_message::{ToMessage, message};
 use gemel_plan::Planner;
 use gemel_plan::questions::SiteQuestion;
-use gemel_rpc::intent;
+use gemel_rpc::intent::{self, Intent};
 use std::time::{Duration, Instant};
 
-/// An extension of a request that a caller has made, as opposed to a step of another call.
-#[derive(Clone)]
-pub(crate) struct Direct;
 
 /// An extension of a request that creates this host or group for the caller's scope.
 #[derive(Clone)]
@@ -48,10 +45,10 @@ where
         let caller = caller_of(&request);
         // The other node does not know the caller.
         request.get_ref().authorize(&service.control.core.state(), &caller).map_err(status)?;
-        let is_direct = request.extensions().get::<Direct>().is_some() && intent::current().is_some();
+        let intent = request.extensions().get::<Intent>().cloned();
         let new_entry = request.extensions().get::<NewEntry>().cloned().zip(caller.scope.as_ref());
         let own = new_entry.map(|(NewEntry(entry), scope)| ScopeCommand::Own { entry, label: scope.label() });
-        let here = |message: C| run_here(service, message, &caller, own.clone(), is_direct);
+        let here = |message: C| run_here(service, message, &caller, own.clone(), intent.as_ref());
         let (message, at) = (request.get_ref().clone(), request.extensions().get::<At>().cloned());
         let node = || async {
             if let Some(At(node)) = &at { Ok(Some(node.clone())) } else { message.node(service).await }
@@ -60,23 +57,23 @@ where
     })
 }
 
+/// A node's own call has no `intent`, and its consequences are not judged.
 async fn run_here<C>(
     service: &ManagementService,
     mut request: C,
     caller: &Caller,
     own: Option<ScopeCommand>,
-    is_direct: bool,
+    intent: Option<&Intent>,
 ) -> Answer<C::Response>
 where
     C: Call<Response: Default> + Planner<Outcome: Finish<C::Response>>,
 {
     let act = request.audit().unwrap_or_default();
-    let own_dry_run = intent::dry_run_field(&mut request).map(|field| {
-        *field |= intent::is_dry_run();
+    let Intent { is_dry_run: wants_plan, revision, claims, .. } = intent.cloned().unwrap_or_default();
+    let is_dry_run = intent::dry_run_field(&mut request).map_or(wants_plan, |field| {
+        *field |= wants_plan;
         *field
     });
-    let is_dry_run = own_dry_run.unwrap_or_else(intent::is_dry_run);
-    let revision = intent::current().filter(|_| is_direct).and_then(|intent| intent.revision);
     let planner = |plan: &mut Plan| {
         if revision.is_some_and(|revision| revision != plan.state().revision()) {
             return Err(Refusal::Impossible(message!("condition-outdated")));
@@ -90,11 +87,10 @@ where
         request.plan(plan)
     };
     let (facts, site) = (|| service.facts().boxed(), |question: SiteQuestion| question.put_to(service));
-    let claims = if is_dry_run { intent::claims() } else { Vec::new() };
-    let review = (is_direct || is_dry_run).then_some(Review { is_dry_run, claims, facts: &facts });
-    let terms = Terms { caller, is_ordered: C::IS_ORDERED, site: Some(&site), review };
-    // What the node does for the plan's questions is no part of the call.
-    let (plan, outcome) = match intent::aside(service.control.commits.run(&terms, planner)).await {
+    let review = (intent.is_some() || is_dry_run).then_some(Review { is_dry_run, claims, facts: &facts });
+let terms = Terms { caller, is_ordered: C::IS_ORDERED, site: Some(&site), review };
+    
+    let (plan, outcome) = match service.control.commits.run(&terms, planner).await {
         // It may repeat a removal that was not confirmed.
         Err(refusal @ Refusal::NotFound(_)) if C::CHANGES_ACCESS && !is_dry_run => {
             return service.confirm_access().await.and(Err(status(refusal)));
@@ -104,15 +100,15 @@ where
     let shortfall = plan.shortfall.clone().map_or(Ok(()), |refusal| Err(status(refusal)));
     let mut response = Response::new(if is_dry_run {
         shortfall?;
-        if intent::is_dry_run() {
-            return intent::end_with(messages::Impact { act, ..plan.impact() }).await;
+        if wants_plan {
+            return Err(intent::planned(&messages::Impact { act, ..plan.impact() }));
         }
         outcome.preview().unwrap_or_default()
     } else {
         if C::CHANGES_ACCESS {
             service.confirm_access().await?;
         }
-        intent::unconditionally(outcome.finish(service).boxed())
+        outcome.finish(service).boxed()
             .await
             .and_then(|response| shortfall.map(|()| response))?
     });
@@ -140,8 +136,7 @@ fn caller_of<T>(request: &Request<T>) -> Caller {
         scope: request.extensions().get::<Scope>().cloned().or_else(|| forwarded_scope(request)),
         is_forwarded: is_forwarded(request),
         needs_user: matches!(way, Some(CallSource::Console | CallSource::Script)),
-        accepts_loss: accepts_loss(),
-    }
+        accepts_loss: accepts_loss(request.extensions().get()), }
 }
 
 impl ManagementService {
@@ -155,10 +150,10 @@ impl ManagementService {
     }
 
     /// Plans the import that `first` begins, and commits that unless this is a dry run. Returns whether it resumes one.
-    pub(crate) async fn plan_import(&self, first: &messages::WriteVolumeRequest) -> Result<bool, Status> {
-        let (caller, is_dry_run, began) =
-            (Caller { accepts_loss: accepts_loss(), ..Caller::NODE }, intent::is_dry_run(), Instant::now());
-        let (facts, site) = (|| self.facts().boxed(), |question: SiteQuestion| question.put_to(self));
+    pub(crate) async fn plan_import(&self, first: &messages::WriteVolumeRequest, intent: Option<&Intent>) -> Result<bool, Status> {
+        let caller = Caller { accepts_loss: accepts_loss(intent), ..Caller::NODE };
+let (is_dry_run, began) = (intent.is_some_and(|intent| intent.is_dry_run), Instant::now());
+let (facts, site) = (|| self.facts().boxed(), |question: SiteQuestion| question.put_to(self));
         let review = Some(Review { is_dry_run, claims: Vec::new(), facts: &facts });
         let terms = Terms { caller: &caller, is_ordered: false, site: Some(&site), review };
         let planner = |plan: &mut Plan| {
@@ -166,7 +161,7 @@ impl ManagementService {
             first.plan(plan)
         };
         loop {
-            match intent::aside(self.control.commits.run(&terms, planner)).await {
+            match self.control.commits.run(&terms, planner).await {
                 Err(refusal)
                     if refusal.to_message().id().starts_with("import-undo-")
                         && began.elapsed() < COMPRESSION_WAIT
@@ -176,7 +171,7 @@ impl ManagementService {
                 }
                 Ok((plan, _)) if is_dry_run => {
                     let act = format!("volume import {}", first.volume);
-                    return intent::end_with(messages::Impact { act, ..plan.impact() }).await;
+                    return Err(intent::planned(&messages::Impact { act, ..plan.impact() }));
                 }
                 planned => return planned.map(|(_, resumes)| resumes).map_err(status),
             }
@@ -190,8 +185,7 @@ impl ManagementService {
     }
 }
 
-fn accepts_loss() -> bool {
-    intent::current().is_none_or(|intent| intent.accepts_loss)
+fn accepts_loss(intent: Option<&Intent>) -> bool { intent.is_none_or(|intent| intent.accepts_loss)
 }
 
 /// How long an import waits for compression to free the space for undoing it.

@@ -27,7 +27,7 @@ use crate::commands::Output;
 use crate::error::{CliError, connection_error};
 use gemel_cluster::state::volume::MIN_VOLUME_BYTES;
 use gemel_rpc::images::{CLEARS_LATER, FAILOVER_WAIT, OUTLASTS_CLIENT, OUTLASTS_NODE};
-use gemel_rpc::intent;
+
 use gemel_rpc::management::{
     CreateVolumeRequest, DeleteVolumeRequest, GetJobRequest, GetVolumeRequest, Volume, WriteVolumeRequest,
 };
@@ -131,7 +131,7 @@ struct Imported {
 pub async fn import(client: &mut Client, output: Output, arguments: ImportArguments) -> Result<(), CliError> {
     let mut attempts = Attempts::default();
     let done = loop {
-        match attempt(client, &arguments, &mut attempts).await {
+        match attempt(client, output, &arguments, &mut attempts).await {
             Err(CliError::Refused(_) | CliError::Unreachable(_))
                 if attempts.interrupted_at.is_some_and(|at| at.elapsed() < FAILOVER_WAIT) =>
             {
@@ -164,8 +164,7 @@ pub async fn import(client: &mut Client, output: Output, arguments: ImportArgume
 }
 
 /// Opens the image, and imports it over one stream.
-async fn attempt(
-    client: &mut Client,
+async fn attempt(client: &mut Client, output: Output,
     arguments: &ImportArguments,
     attempts: &mut Attempts,
 ) -> Result<Imported, CliError> {
@@ -213,7 +212,7 @@ async fn attempt(
             Some(known) => (known.mirrored == Some(false)).then_some(known.primary.clone()),
             None => arguments.primary.clone().filter(|_| arguments.local),
         };
-        crate::impact::warn_of_import(client, &arguments.file, only).await;
+        crate::impact::warn_of_import(client, output, &arguments.file, only).await?;
     }
     let (format, is_new_volume) = (source.format.name(), existing.is_none());
     let target = match existing {
@@ -350,23 +349,21 @@ async fn send(
 ) -> Result<u64, CliError> {
     let (volume, file, size_bytes) = (arguments.volume.as_str(), arguments.file.as_path(), target.size_bytes);
     let base = (source.is_increment && !arguments.no_base_check).then(|| source.base_digest());
-    let mut base = base.transpose().map_err(local("import", file))?;
-    // A dry run ends when the import begins, so its check must come first.
-    if let Some(base) = base.take_if(|_| intent::is_dry_run()) {
-        intent::aside(base::check(client, (&target, source.size_bytes().unwrap_or(0)), (file, base))).await?;
+    let base = base.transpose().map_err(local("import", file))?;
+    let intent = client.intent.clone().unwrap_or_default();
+    if intent.is_dry_run {
+        if let Some(base) = base {
+            base::check(client, (&target, source.size_bytes().unwrap_or(0)), (file, base)).await?;
+        }
+        let plan = client.plan_call(intent.plan_call("write_volume", &first)).await?;
+        return Err(CliError::Planned(Some(Box::new(plan.into_inner()))));
     }
     let (compares, may_retry) = (first.zeros == CLEARS_LATER, first.offset != 0 && arguments.is_rereadable());
-    if intent::is_dry_run() {
-        return intent::end_with(
-            client.plan_call(intent::plan_call("write_volume", &first)).await?.into_inner(),
-        )
-        .await;
-    }
     // Unpacking and checking the image may have taken hours.
     Identity::new(&target.wwid, &[]).confirm(client, volume).await?;
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
     let mut requests = tonic::Request::new(tokio_stream::once(first).chain(ReceiverStream::new(receiver)));
-    intent::current().unwrap_or_default().attach(&mut requests);
+    intent.attach(&mut requests);
     let mut answers = client.write_volume(requests).await?.into_inner();
     (attempts.has_begun, attempts.interrupted_at) = (true, None);
     (attempts.contact_ms, attempts.was_silent) = (Some(now_ms()), false);

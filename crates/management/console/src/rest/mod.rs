@@ -24,7 +24,7 @@ use super::event_page::EventQuery;
 use super::visitor::Visitor;
 use super::{Console, Language};
 use gemel_admission::Slot;
-use gemel_api::calls::plan_of;
+
 use gemel_api::calls::routes::{EVENTS, ROUTES, Route, Shape};
 use gemel_control::actor::Actor;
 use gemel_message::{Message, ToMessage, message};
@@ -125,32 +125,25 @@ async fn carry_out(
     let options =
         call_options(route).into_iter().map(|name| Ok((name, take_switch(name, &mut fields, &mut body)?)));
     let options: Vec<_> = options.collect::<Result<_, Message>>().map_err(invalid)?;
-    let intent = Intent { accepts_loss: options.contains(&(ACCEPT_LOSS, true)), revision, warn: None };
-    let work = Box::pin(async {
-        match put_back::PutBack::recognize(route, &body) {
-            Some(put_back) => put_back.apply(console, actor, fields, body).await.map(Some),
-            None => call(console, actor, route, fields, body).await,
-        }
-    });
-    match options.contains(&(DRY_RUN, true)) {
-        true => plan_of(intent.dry_run(work).await).map(|plan| Some(json!(plan))),
-        false => intent.carry_out(work).await,
-    }
+    let (is_dry_run, accepts_loss) = (options.contains(&(DRY_RUN, true)), options.contains(&(ACCEPT_LOSS, true)));
+    let caller = (actor, &Intent { is_dry_run, accepts_loss, revision, ..Intent::default() });
+    let answered = match put_back::PutBack::recognize(route, &body) {
+        Some(put_back) => Box::pin(put_back.apply(console, caller, fields, body)).await.map(Some),
+        None => call(console, caller, route, fields, body).await,
+    };
+    if is_dry_run { intent::plan_of(answered).map(|plan| Some(json!(plan))) } else { answered }
 }
 
 /// Makes the call of a route. `None` if the item that it selects does not exist.
 async fn call(
-    console: &Console,
-    actor: &Actor,
-    route: &Route,
-    mut fields: Texts,
+    console: &Console, (actor, intent): (&Actor, &Intent), route: &Route, mut fields: Texts,
     body: Map<String, Value>,
 ) -> Result<Option<Value>, Status> {
     let selection = Selection::take(route, &mut fields).map_err(invalid)?;
     let request = Value::Object(request(route, &fields, body).map_err(invalid)?);
     let mut answer = match route.call {
         EVENTS => find_events(console, actor, request).await?,
-        call => console.calls.call(actor.clone(), call, request).await?.value,
+        call => console.calls.call_with(intent.clone(), actor.clone(), call, request).await?.value,
     };
     if route.name == STATUS {
         let notices = match console.calls.check_unscoped(actor) {

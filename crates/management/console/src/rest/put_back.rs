@@ -11,7 +11,9 @@ use crate::Console;
 use gemel_api::calls::routes::Route;
 use gemel_control::actor::Actor;
 use gemel_message::Message;
-use gemel_rpc::intent;
+use gemel_model::impact::Verdict;
+use gemel_rpc::intent::{Intent, plan_of, planned};
+use gemel_rpc::management::Impact;
 
 /// A `PUT` or `PATCH` whose body is such an object.
 pub struct PutBack {
@@ -36,12 +38,11 @@ impl PutBack {
     pub async fn apply(
         &self,
         console: &Console,
-        actor: &Actor,
-        fields: Texts,
+        (actor, intent): (&Actor, &Intent), fields: Texts,
         wanted: Map<String, Value>,
     ) -> Result<Value, Status> {
         let path = fields[..self.get.parameters().count()].to_vec();
-        let current = match call(console, actor, self.get, path, Map::new()).await {
+        let current = match call(console, (actor, intent), self.get, path, Map::new()).await {
             Err(refusal) if refusal.code() == Code::NotFound => None,
             current => current?,
         };
@@ -56,23 +57,28 @@ impl PutBack {
             console.calls.call(actor.clone(), "get_volume", json!({ "name": volume })).await?;
         }
         let request = self.request(&wanted, &current).map_err(invalid)?;
-        let Some(answer) = intent::step(call(console, actor, self.put, fields.clone(), request)).await else {
-            // A dry run. Attaching needs the policy, which the first step would only create.
+        let answer = call(console, (actor, intent), self.put, fields.clone(), request).await;
+        // The first call has changed the revision.
+        let later = Intent { revision: None, ..intent.clone() };
+        let attach = |request| console.calls.call_with(later.clone(), actor.clone(), "attach_policy", request);
+        if intent.is_dry_run {
+            let mut plans = vec![plan_of(answer)?];
+            // Attaching needs the policy, which the first call would only create.
             for request in attachments.into_iter().filter(|_| !current.is_null()) {
-                intent::step(console.calls.call(actor.clone(), "attach_policy", request)).await;
+                plans.extend(plan_of(attach(request).await));
             }
-            return Ok(Value::Null);
-        };
+            return Err(planned(&merged(&plans)));
+        }
         let mut answer = answer?.unwrap_or_default();
         // The object shows the longest window, which may have been that of a policy that the volume has just left.
         if self.put.call == "set_volume" && answer[WINDOW].as_u64() < wanted[WINDOW].as_u64() {
             let own = Map::from_iter([(WINDOW.to_owned(), wanted[WINDOW].clone())]);
-            answer = intent::unconditionally(call(console, actor, self.put, fields, own))
+            answer = call(console, (actor, &later), self.put, fields, own)
                 .await?
                 .unwrap_or_default();
         }
         for request in attachments {
-            match intent::unconditionally(console.calls.call(actor.clone(), "attach_policy", request)).await {
+            match attach(request).await {
                 // The policy is meant to cover that volume, so its name may stay.
                 Err(refusal) if gemel_rpc::error::code(&refusal) == "policy-attached-by-label" => {}
                 attached => answer = attached?.value,
@@ -135,6 +141,20 @@ fn attachments(wanted: &Value, current: &Value, name: &str) -> Vec<Value> {
         }
     }
     requests
+}
+
+/// The plan of several calls.
+fn merged(plans: &[Impact]) -> Impact {
+    let is_any = |verdict: &Verdict| plans.iter().any(|plan| plan.verdict == verdict.name());
+    let verdict = [Verdict::Stops, Verdict::Warns].into_iter().find(is_any).unwrap_or(Verdict::GoesAhead);
+    Impact {
+        act: Vec::from_iter(plans.iter().map(|plan| plan.act.as_str())).join("; "),
+        lines: plans.iter().flat_map(|plan| plan.lines.clone()).collect(),
+        consequences: plans.iter().flat_map(|plan| plan.consequences.clone()).collect(),
+        verdict: verdict.name().to_owned(),
+        unchanged: plans.iter().all(|plan| plan.unchanged),
+        claims: plans.iter().flat_map(|plan| plan.claims.clone()).collect(),
+    }
 }
 
 /// A single value counts as a list of one.
