@@ -199,7 +199,7 @@ fn remove_node(plan: &mut Plan, name: &NodeName) -> Result<(), Refusal> {
     // Clones have higher numbers than their origins.
     let live = local.iter().rev().filter(|record| !record.is_deleted());
     let deletions =
-        live.map(|record| Command::DeleteVolume { name: record.name.clone(), force: true, deleted_unix_ms });
+        live.map(|record| Command::DeleteVolume { name: state.key(record), force: true, deleted_unix_ms });
     for command in endings.chain(deletions).chain([Command::RemoveNode { name: name.clone() }]) {
         plan.apply(command)?;
     }

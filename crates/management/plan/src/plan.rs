@@ -275,9 +275,14 @@ impl Plan {
     /// Ends a host's formatting of a volume, because it has finished or something else is about to write.
     pub(crate) fn end_formatting(&mut self, volume: &VolumeName) -> Result<(), Refusal> {
         if self.state.is_formatting(volume) {
-            self.apply(Command::Hosts(HostCommand::SetFormatting { volume: volume.clone(), owner: None }))?;
+            self.apply(Command::Hosts(HostCommand::SetFormatting { volume: self.key(volume)?, owner: None }))?;
         }
         Ok(())
+    }
+
+    /// How commands name the volume that has this name now.
+    pub(crate) fn key(&self, name: &VolumeName) -> Result<gemel_cluster::state::VolumeKey, Rejection> {
+        Ok(self.state.key(self.state.volume(name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?))
     }
 
     /// The volume with this name, unless it is deleted.

@@ -37,20 +37,20 @@ impl ControlState {
                 self.clone_volume(name, origin, expected_epoch, created_unix_ms)
             }
             Command::ResizeVolume { name, size_bytes, may_shrink } => {
-                self.resize_volume(&name, size_bytes, may_shrink)
+                self.resize_volume(&self.name_of(name)?, size_bytes, may_shrink)
             }
             Command::DeleteVolume { name, force, deleted_unix_ms } => {
-                self.delete_volume(&name, force, deleted_unix_ms)
+                self.delete_volume(&self.name_of(name)?, force, deleted_unix_ms)
             }
             Command::TrashVolume { name, force, deleted_unix_ms } => {
-                self.trash_volume(&name, force, deleted_unix_ms)
+                self.trash_volume(&self.name_of(name)?, force, deleted_unix_ms)
             }
-            Command::UndeleteVolume { name } => self.undelete_volume(&name),
+            Command::UndeleteVolume { name } => self.undelete_volume(&self.name_of(name)?),
             Command::PurgeDeletedVolume { volume, deleted_unix_ms } => {
                 Ok(self.purge_deleted_volume(volume, deleted_unix_ms))
             }
             Command::DeferDeletion { name, force, purge, deleted_unix_ms } => {
-                self.defer_deletion(&name, force, purge, deleted_unix_ms)
+                self.defer_deletion(&self.name_of(name)?, force, purge, deleted_unix_ms)
             }
             Command::RetainVolume { volume, deleted_unix_ms, retained } => {
                 Ok(self.retain_volume(volume, deleted_unix_ms, retained))
@@ -60,14 +60,15 @@ impl ControlState {
             Command::SaveRollback { volume, expected_epoch, mark, cursor } => {
                 self.save_rollback(volume, expected_epoch, (mark, cursor))
             }
-            Command::RenameVolume { name, new_name } => self.rename_volume(&name, new_name),
+            Command::RenameVolume { name, new_name } => self.rename_volume(&self.name_of(name)?, new_name),
             Command::DescribeVolume { volume, description, labels } => {
-                let affected = Vec::from_iter(self.volume(&volume).map(|record| record.id));
+                let volume = self.name_of(volume)?;
+let affected = Vec::from_iter(self.volume(&volume).map(|record| record.id));
                 self.noting_lost_policies(affected, |state| {
                     state.describe_volume(&volume, description, labels)
                 })
             }
-            Command::SetDetaching { volume, is_on } => self.set_detaching(&volume, is_on),
+            Command::SetDetaching { volume, is_on } => self.set_detaching(&self.name_of(volume)?, is_on),
             Command::ReportDetach { volume, node, step } => Ok(self.report_detach(volume, node, step)),
             Command::VolumePurged { volume, node } => Ok(self.volume_purged(volume, &node)),
             Command::BeginEpoch {
@@ -88,19 +89,19 @@ impl ControlState {
                 reason,
                 incarnation,
             }),
-            Command::SetHome { volume, home } => self.set_home(&volume, home),
+            Command::SetHome { volume, home } => self.set_home(&self.name_of(volume)?, home),
             Command::SetSnapshotSchedule { volume, schedule } => {
-                self.change_snapshot_schedules(&volume, |_| schedule.into())
+                self.change_snapshot_schedules(&self.name_of(volume)?, |_| schedule.into())
             }
             Command::AddSnapshotSchedule { volume, schedule } => {
-                self.change_snapshot_schedules(&volume, |schedules| schedules.with(schedule))
+                self.change_snapshot_schedules(&self.name_of(volume)?, |schedules| schedules.with(schedule))
             }
             Command::RemoveSnapshotSchedule { volume, every_seconds } => {
-                self.change_snapshot_schedules(&volume, |schedules| schedules.without(every_seconds))
+                self.change_snapshot_schedules(&self.name_of(volume)?, |schedules| schedules.without(every_seconds))
             }
-            Command::SetRetentionWindow { volume, seconds } => self.set_retention_window(&volume, seconds),
-            Command::SetVolumeLimits { volume, limits } => self.set_volume_limits(&volume, limits),
-            Command::SetVolumeTier { volume, tier } => self.set_volume_tier(&volume, tier),
+            Command::SetRetentionWindow { volume, seconds } => self.set_retention_window(&self.name_of(volume)?, seconds),
+            Command::SetVolumeLimits { volume, limits } => self.set_volume_limits(&self.name_of(volume)?, limits),
+            Command::SetVolumeTier { volume, tier } => self.set_volume_tier(&self.name_of(volume)?, tier),
             Command::SetMaintenance { node, is_on } => self.set_maintenance(node, is_on),
             Command::SetPortals { node, portals } => self.set_portals(node, portals),
             Command::SetRoom { member, room } => self.set_room(member, room),
@@ -115,11 +116,11 @@ impl ControlState {
             Command::SetImport { volume, expected, import } => self.set_import(volume, expected, import),
             Command::ReserveVolumeIds { through } => Ok(self.reserve_volume_ids(through)),
             Command::RecordWatermarks { watermarks } => Ok(self.record_watermarks(watermarks)),
-            Command::AllowInitiator { volume, initiator } => self.allow_initiator(&volume, initiator, false),
-            Command::AllowReading { volume, initiator } => self.allow_initiator(&volume, initiator, true),
-            Command::ExportSnapshot { volume } => self.export_snapshot(&volume),
+            Command::AllowInitiator { volume, initiator } => self.allow_initiator(&self.name_of(volume)?, initiator, false),
+            Command::AllowReading { volume, initiator } => self.allow_initiator(&self.name_of(volume)?, initiator, true),
+            Command::ExportSnapshot { volume } => self.export_snapshot(&self.name_of(volume)?),
             Command::AcceptSinglePath { host, is_accepted } => self.accept_single_path(host, is_accepted),
-            Command::DenyInitiator { volume, initiator } => self.deny_initiator(&volume, &initiator),
+            Command::DenyInitiator { volume, initiator } => self.deny_initiator(&self.name_of(volume)?, &initiator),
             Command::ChangeHostGroup { name, added, removed } => {
                 self.change_checked(|next| next.change_initiators_of_group(name, added, &removed))
             }
@@ -170,7 +171,10 @@ impl ControlState {
             Command::SetSecondFactor { user, secret } => self.set_second_factor(user, secret),
             Command::UseCode { user, step } => self.use_code(user, step),
             Command::SetRebalance { is_on } => Ok(Outcome::of_setting(&mut self.is_rebalancing, is_on)),
-            Command::SetCompression { volume, is_on } => self.set_compression(volume.as_ref(), is_on),
+            Command::SetCompression { volume, is_on } => {
+let volume = volume.map(|key| self.name_of(key)).transpose()?;
+self.set_compression(volume.as_ref(), is_on)
+}
             Command::Commit { revision, .. } if revision != self.revision => Err(Rejection::StalePlan),
             Command::Batch(commands) | Command::Commit { commands, .. } => {
                 self.apply_batch(incarnation, commands)

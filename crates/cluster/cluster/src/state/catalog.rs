@@ -98,26 +98,26 @@ impl DiskSettings {
         }
     }
 
-    /// The commands that give them to a volume that is called `name` by then. A remote has chosen the values, so those that this
+    /// The commands that give them to a volume. A remote has chosen the values, so those that this
     /// cluster would reject are left out.
-    pub fn commands(&self, record: &VolumeRecord, name: &VolumeName) -> Vec<Command> {
+    pub fn commands(&self, record: &VolumeRecord, key: &super::VolumeKey) -> Vec<Command> {
         let (&Self { iops, bytes_per_second, quota_bytes, .. }, own) = (self, Self::of(record));
         let (limits, mut commands) =
             (VolumeLimits { iops, bytes_per_second, quota_bytes, ..record.limits }, Vec::new());
         if limits != record.limits && limits.check().is_ok() {
-            commands.push(Command::SetVolumeLimits { volume: name.clone(), limits });
+            commands.push(Command::SetVolumeLimits { volume: key.clone(), limits });
         }
         if let Some(is_on) = self.compress.filter(|is_on| *is_on != own.compress.unwrap_or(false)) {
-            commands.push(Command::SetCompression { volume: Some(name.clone()), is_on });
+            commands.push(Command::SetCompression { volume: Some(key.clone()), is_on });
         }
         let schedules =
             self.schedules.iter().fold(SnapshotSchedules::default(), |all, schedule| all.with(*schedule));
-        if self.schedules != own.schedules && schedules.check(name).is_ok() {
-            commands.push(Command::SetSnapshotSchedule { volume: name.clone(), schedule: None });
+        if self.schedules != own.schedules && schedules.check(&record.name).is_ok() {
+            commands.push(Command::SetSnapshotSchedule { volume: key.clone(), schedule: None });
             commands.extend(
                 schedules
                     .iter()
-                    .map(|schedule| Command::AddSnapshotSchedule { volume: name.clone(), schedule }),
+                    .map(|schedule| Command::AddSnapshotSchedule { volume: key.clone(), schedule }),
             );
         }
         commands
@@ -235,9 +235,10 @@ impl Entry {
         let revived = marks(record).map(|(key, _)| (key, String::new()));
         let labels = revived.chain(self.labels.clone()).chain(surplus).collect();
         let description = Some(self.description.clone()).filter(|text| !text.is_empty());
-        let described = [
+        let key = state.key_as(record.id, name);
+let described = [
             CatalogCommand::Name(record.id, name.clone()).into(),
-            Command::DescribeVolume { volume: name.clone(), description, labels },
+            Command::DescribeVolume { volume: key.clone(), description, labels },
         ];
         let is_platforms = |entry: &&AllowedInitiator| {
             let scope = state.owner_of(entry).and_then(|label| label.split_once('='));
@@ -246,13 +247,13 @@ impl Entry {
             })
         };
         let deny = |entry: &AllowedInitiator| Command::DenyInitiator {
-            volume: name.clone(),
+            volume: key.clone(),
             initiator: entry.clone(),
         };
         described
             .into_iter()
             .chain(record.access.iter().filter(is_platforms).map(deny))
-            .chain(self.settings.iter().flat_map(|settings| settings.commands(record, name)))
+            .chain(self.settings.iter().flat_map(|settings| settings.commands(record, &key)))
             .collect()
     }
 }

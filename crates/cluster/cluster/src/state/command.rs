@@ -30,7 +30,7 @@ use super::secret::Secret;
 use super::tier::Tier;
 use super::user::{ApiToken, Invitation, KeyDigest, PasswordHash, Role};
 use super::volume::{Redundancy, SectorSize, Transition, Watermark};
-use super::{ClusterUuid, Settings};
+use super::{ClusterUuid, Settings, VolumeKey};
 use crate::name::{
     AlertName, ClusterName, HostGroupName, InitiatorName, NodeName, RoomName, TokenName, UserName, VolumeName,
 };
@@ -106,14 +106,14 @@ pub enum Command {
     },
     /// Changes a volume's size. The same size again changes nothing.
     ResizeVolume {
-        name: VolumeName,
+name: VolumeKey,
         size_bytes: u64,
         /// Whether to allow shrinking, which loses data.
         may_shrink: bool,
     },
     /// Deletes and purges a volume.
     DeleteVolume {
-        name: VolumeName,
+name: VolumeKey,
         /// Delete even if hosts have persistent registrations on it.
         force: bool,
         /// The time, in milliseconds since the Unix epoch.
@@ -121,7 +121,7 @@ pub enum Command {
     },
     /// Deletes a volume, but keeps it so that this can be undone.
     TrashVolume {
-        name: VolumeName,
+name: VolumeKey,
         /// Delete even if hosts have persistent registrations on it.
         force: bool,
         /// The time, in milliseconds since the Unix epoch.
@@ -129,7 +129,7 @@ pub enum Command {
     },
     /// Restores a deleted volume that is still kept.
     UndeleteVolume {
-        name: VolumeName,
+name: VolumeKey,
     },
     /// Purges a deleted volume and its clones. Idempotent.
     PurgeDeletedVolume {
@@ -140,7 +140,7 @@ pub enum Command {
     /// Deletes a volume although it may have clones.
     #[serde(rename(serialize = "delete_volume"))]
     DeferDeletion {
-        name: VolumeName,
+name: VolumeKey,
         /// Delete even if hosts have persistent registrations on it.
         force: bool,
         /// Purge it as soon as no clone needs it. Its access list is cleared.
@@ -180,13 +180,13 @@ pub enum Command {
     },
     /// Renames a volume. Its target name stays.
     RenameVolume {
-        name: VolumeName,
+name: VolumeKey,
         /// Its new name, which must be unused.
         new_name: VolumeName,
     },
     /// Changes a volume's description and labels. Idempotent.
     DescribeVolume {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The description, if it changes.
         description: Option<String>,
         /// The labels that change. An empty value removes a label.
@@ -195,7 +195,7 @@ pub enum Command {
     /// Begins or cancels making a clone independent ([`super::detach`]). Idempotent.
     SetDetaching {
         /// The clone.
-        volume: VolumeName,
+        volume: VolumeKey,
         /// True to begin.
         is_on: bool,
     },
@@ -230,42 +230,42 @@ pub enum Command {
     },
     /// Sets or clears a mirrored volume's home node, to which it fails back automatically once it is in sync.
     SetHome {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The home node, if any.
         home: Option<NodeName>,
     },
     /// Replaces all snapshot schedules of a volume with one schedule, or with none.
     SetSnapshotSchedule {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The schedule, if any.
         schedule: Option<SnapshotSchedule>,
     },
     /// Adds a snapshot schedule to a volume, replacing one with the same interval. Idempotent.
     AddSnapshotSchedule {
-        volume: VolumeName,
+        volume: VolumeKey,
         schedule: SnapshotSchedule,
     },
     /// Removes one of a volume's schedules. Idempotent.
     RemoveSnapshotSchedule {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The schedule's interval.
         every_seconds: u64,
     },
     /// Sets or clears a volume's retention window. Idempotent.
     SetRetentionWindow {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The length of the window.
         seconds: Option<RetentionSeconds>,
     },
     /// Sets a volume's limits, quota and reserved space. Idempotent.
     SetVolumeLimits {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The complete limits.
         limits: VolumeLimits,
     },
     /// Sets a volume's tier policy. Idempotent.
     SetVolumeTier {
-        volume: VolumeName,
+        volume: VolumeKey,
         tier: Tier,
     },
     /// Turns maintenance mode on or off. A node in maintenance hands its volumes to its peer. Idempotent.
@@ -288,20 +288,20 @@ pub enum Command {
     },
     /// Gives an initiator, or all initiators, access to a volume. Idempotent.
     AllowInitiator {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The access list entry.
         initiator: AllowedInitiator,
     },
     /// Like [`Command::AllowInitiator`], for reading only. Idempotent.
     AllowReading {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The access list entry.
         initiator: AllowedInitiator,
     },
     /// Marks a clone as the read-only export of its origin snapshot. Idempotent.
     ExportSnapshot {
         /// The clone.
-        volume: VolumeName,
+        volume: VolumeKey,
     },
     /// Turns the alert about hosts that reach only one node off or on. Idempotent.
     AcceptSinglePath {
@@ -311,7 +311,7 @@ pub enum Command {
     },
     /// Removes an entry from a volume's access list. Idempotent.
     DenyInitiator {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The access list entry.
         initiator: AllowedInitiator,
     },
@@ -546,7 +546,7 @@ pub enum Command {
     /// Turns compression on or off. Idempotent.
     SetCompression {
         /// The volume; `None` sets the default for new ones.
-        volume: Option<VolumeName>,
+        volume: Option<VolumeKey>,
         /// True to compress.
         is_on: bool,
     },

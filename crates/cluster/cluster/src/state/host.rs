@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::VolumeKey;
 use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
@@ -70,7 +71,7 @@ pub enum HostCommand {
     FormerChap(FormerChapCommand),
     /// Gives a host or group access to a volume, and chooses the volume's LUN in its target.
     Map {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The host or group.
         owner: AllowedInitiator,
         lun: LunChoice,
@@ -84,7 +85,7 @@ pub enum HostCommand {
     },
     /// Revokes access like `DenyInitiator`. The hosts have removed the disk, so its LUN is free at once.
     Release {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The host or group.
         owner: AllowedInitiator,
     },
@@ -97,25 +98,25 @@ pub enum HostCommand {
     },
     /// Refuses if another entry of a volume's access list may write. It belongs in one batch with `Map`.
     CheckExclusive {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The host or group.
         owner: AllowedInitiator,
     },
     /// Refuses if a host or group may still know a volume by a retired LUN. It belongs in one batch with `Map`.
     CheckReleased {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The host or group.
         owner: AllowedInitiator,
     },
     /// Records that a host formats a blank volume, or has finished.
     SetFormatting {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// The host, which must be the only one that may write. `None` ends the formatting.
         owner: Option<AllowedInitiator>,
     },
     /// Chooses the protocol by which hosts use a volume.
     SetProtocol {
-        volume: VolumeName,
+        volume: VolumeKey,
         /// NVMe/TCP, or else iSCSI.
         is_nvme: bool,
     },
@@ -219,18 +220,19 @@ impl ControlState {
                 Ok(())
             }
             HostCommand::Map { volume, owner, lun, is_read_only, force, keeps_formatting } => {
-                let is_kept = keeps_formatting && next.is_formatting(&volume);
+                let volume = next.name_of(volume)?;
+let is_kept = keeps_formatting && next.is_formatting(&volume);
                 next.allow_initiator(&volume, owner.clone(), is_read_only)?;
                 next.volume_mut(&volume)?.is_formatting |= is_kept;
                 next.map_lun(&volume, owner, lun, force)?;
                 next.check_namespaces(&volume)
             }
-            HostCommand::Release { volume, owner } => next.release_lun(&volume, &owner),
+            HostCommand::Release { volume, owner } => next.release_lun(&next.name_of(volume)?, &owner),
             HostCommand::ReleaseRetired { owner, luns } => next.release_retired(&owner, &luns),
-            HostCommand::CheckExclusive { volume, owner } => next.check_exclusive(&volume, &owner),
-            HostCommand::CheckReleased { volume, owner } => next.check_released(&volume, &owner),
-            HostCommand::SetFormatting { volume, owner } => next.set_formatting(&volume, owner.as_ref()),
-            HostCommand::SetProtocol { volume, is_nvme } => next.set_protocol(&volume, is_nvme),
+            HostCommand::CheckExclusive { volume, owner } => next.check_exclusive(&next.name_of(volume)?, &owner),
+            HostCommand::CheckReleased { volume, owner } => next.check_released(&next.name_of(volume)?, &owner),
+            HostCommand::SetFormatting { volume, owner } => next.set_formatting(&next.name_of(volume)?, owner.as_ref()),
+            HostCommand::SetProtocol { volume, is_nvme } => next.set_protocol(&next.name_of(volume)?, is_nvme),
             HostCommand::SetNvmePortals { node, portals } => next.set_nvme_portals(node, portals),
             HostCommand::RestoreTarget { owner, target } => next.restore_target(owner, target),
         })

@@ -47,6 +47,8 @@ pub(super) enum Rule {
     FormerLabels,
     /// A record is stored in one piece ([`super::layout`]).
     OneRecord,
+/// A command names its volume by ID.
+CommandsById,
 }
 
 impl Rule {
@@ -57,7 +59,7 @@ impl Rule {
             Self::DeferredDeletion | Self::OriginOfEmptyClone => 21,
             Self::RedoneMirroring | Self::CompressedClones | Self::IdleVolumesCountByData => 22,
             Self::MigrationOnNewPool | Self::ForcedRevision | Self::MovedEntries => 23,
-            Self::RetiredTargets | Self::FormerLabels | Self::OneRecord => 24,
+            Self::RetiredTargets | Self::FormerLabels | Self::OneRecord | Self::CommandsById => 24,
         }
     }
 }
@@ -146,7 +148,7 @@ impl ControlState {
                 }
                 _ => Ok(()),
             },
-            Command::UndeleteVolume { name } => {
+            Command::UndeleteVolume { name: super::VolumeKey::Name(name) } => {
                 let origin = self.deleted_volume(name).and_then(|record| record.origin.as_ref());
                 match origin.and_then(|origin| self.volume_by_id(origin.volume)) {
                     Some(origin) if origin.is_deleted() => too_new(21),

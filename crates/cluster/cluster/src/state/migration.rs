@@ -131,7 +131,7 @@ pub struct Position {
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum MigrationCommand {
     /// Begins a migration, in one batch with the volume's creation, or changes its settings.
-    Set { volume: VolumeName, settings: Box<MigrationSettings> },
+    Set { volume: super::VolumeKey, settings: Box<MigrationSettings> },
     /// Records a node's progress. Has no effect unless the step is still due.
     Advance {
         volume: VolumeId,
@@ -395,7 +395,7 @@ impl ControlState {
     /// Returns whether anything has changed.
     pub(super) fn change_migration(&mut self, command: MigrationCommand) -> Result<bool, Rejection> {
         match command {
-            MigrationCommand::Set { volume, settings } => self.set_migration(volume, *settings),
+            MigrationCommand::Set { volume, settings } => self.set_migration(self.name_of(volume)?, *settings),
             MigrationCommand::Advance { volume, node, phase, position } => {
                 let is_due = self.migration_step(volume, &node).is_some_and(|(due, from)| {
                     due == phase && from.epoch == position.epoch && from.block <= position.block

@@ -33,6 +33,7 @@ pub mod host;
 pub mod host_group;
 pub mod import;
 pub mod job;
+mod key;
 mod layout;
 mod legacy;
 pub mod limits;
@@ -85,6 +86,7 @@ use gemel_base::units::VolumeId;
 
 pub use self::command::Command;
 pub use self::conflicts::Act;
+pub use self::key::VolumeKey;
 pub use self::outcome::Outcome;
 pub use self::rejection::{Category, Rejection};
 pub use self::volume_table::VolumeKind;

@@ -191,7 +191,7 @@ pub enum ScheduleChange {
 
 impl ScheduleChange {
     /// The command that makes this change.
-    pub fn command(self, volume: VolumeName) -> Command {
+    pub fn command(self, volume: super::VolumeKey) -> Command {
         match self {
             Self::Set(schedule) => Command::AddSnapshotSchedule { volume, schedule },
             Self::End(every_seconds) => Command::RemoveSnapshotSchedule { volume, every_seconds },

@@ -12,8 +12,8 @@ use super::retention::RetentionSeconds;
 use super::schedule::{ScheduleChange, SnapshotSchedule};
 use super::tier::Tier;
 use super::volume::VolumeRecord;
-use super::{Command, ControlState, is_zero};
-use crate::name::{NodeName, VolumeName};
+use super::{Command, ControlState, VolumeKey, is_zero};
+use crate::name::NodeName;
 
 /// A volume's settings. The default is those of a new volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,10 +65,10 @@ impl VolumeSettings {
     }
 
     /// The commands that give these settings to a volume that has just been recorded.
-    pub fn commands(self, state: &ControlState, name: &VolumeName) -> Vec<Command> {
+    pub fn commands(self, state: &ControlState, key: &VolumeKey) -> Vec<Command> {
         let Self { compress, is_nvme, limits, tier, home, retention_seconds, schedules, description, labels } =
             self;
-        let volume = || name.clone();
+        let volume = || key.clone();
         let set_compression = |is_on| Command::SetCompression { volume: Some(volume()), is_on };
         let is_turned_off = compress.map_or(state.compresses_new_volumes(), |is_on| !is_on);
         let is_described = !description.is_empty() || !labels.is_empty();

@@ -52,7 +52,7 @@ impl PoolInventory {
                 continue;
             };
             let commands = [true, false]
-                .map(|is_on| Command::SetCompression { volume: Some(record.name.clone()), is_on });
+                .map(|is_on| Command::SetCompression { volume: Some(state.key(record)), is_on });
             if let Err(error) = self.core.apply_together(commands.into()).await {
                 tracing::warn!(volume = %record.name, %error, "cannot record that the volume has compressed data");
             }
@@ -139,10 +139,10 @@ impl PoolInventory {
             let names = self.core.look(|state| {
                 let label = stored.label.as_ref().filter(|_| !state.knows_volume(*id))?;
                 let own = replaced_volume(state, label).filter(|record| record.recovery.is_some())?;
-                Some((own.name.clone(), replaced_name(own)?))
+                Some((state.key(own), own.name.clone(), replaced_name(own)?))
             });
-            let Some((name, new_name)) = names else { continue };
-            let rename = Command::RenameVolume { name: name.clone(), new_name: new_name.clone() };
+            let Some((key, name, new_name)) = names else { continue };
+            let rename = Command::RenameVolume { name: key, new_name: new_name.clone() };
             // The other node may have been first. Otherwise the alert asks for it.
             if let Err(error) = self.core.apply(vec![rename]).await {
                 tracing::warn!(volume = %name, %error, "cannot rename the replaced volume");

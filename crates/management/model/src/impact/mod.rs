@@ -72,7 +72,7 @@ fn takes_space(command: &Command) -> bool {
 }
 
 fn needs_reports(state: &ControlState, command: &Command) -> bool {
-    let is_in_use = |volume| state.volume(volume).is_some_and(|record| !record.access.is_empty());
+    let is_in_use = |volume| state.volume_by_key(volume).is_some_and(|record| !record.access.is_empty());
     match command {
         Command::Batch(commands) => commands.iter().any(|command| needs_reports(state, command)),
         Command::SetVolumeLimits { limits, .. } => limits.reserved_bytes > 0 || limits.quota_bytes > 0,
@@ -81,7 +81,7 @@ fn needs_reports(state: &ControlState, command: &Command) -> bool {
         | Command::AllowReading { volume, .. }
         | Command::Hosts(HostCommand::Map { volume, .. }) => is_in_use(volume),
         // A policy that comes back takes over the snapshots that it has left.
-        Command::DescribeVolume { volume, labels, .. } => state.volume(volume).is_some_and(|record| {
+        Command::DescribeVolume { volume, labels, .. } => state.volume_by_key(volume).is_some_and(|record| {
             let mut after = record.clone();
             after.labels.extend(labels.clone());
             state

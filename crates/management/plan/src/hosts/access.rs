@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use gemel_cluster::state::Rejection;
 use super::{check_duplicates, check_widening};
 use crate::volumes::identity;
 use crate::{Plan, Planner, Refusal};
@@ -22,8 +23,7 @@ use gemel_rpc::management as messages;
 use gemel_scsi::reservation::PersistedReservations;
 
 /// An entry of an access list. It is read after the commit, on which the name of a new subsystem depends.
-pub struct Allowed {
-    volume: VolumeName,
+pub struct Allowed { volume: VolumeId,
     initiator: AllowedInitiator,
     /// A new export, which has to be served first.
     pub export: Option<VolumeId>,
@@ -32,7 +32,7 @@ pub struct Allowed {
 pub struct Denied {
     pub response: messages::DenyAccessResponse,
     /// It is deleted if it is an [unused export](is_unused_export) once its hosts have lost their access.
-    pub volume: VolumeName,
+    pub volume: VolumeId,
 }
 
 impl Planner for messages::AllowAccessRequest {
@@ -51,7 +51,7 @@ impl Planner for messages::AllowAccessRequest {
         };
         let (before, record) = (plan.state(), plan.volume(volume.as_str())?);
         let is_read_only = read_only.unwrap_or_else(|| record.read_only.contains(&initiator));
-        let entry = || (volume.clone(), initiator.clone());
+        let entry = || (before.key(&record), initiator.clone());
         let conditions = [
             protocol_for(&before, &record, &initiator, lun)?,
             self.exclusive.then(entry).map(|(volume, owner)| HostCommand::CheckExclusive { volume, owner }),
@@ -80,7 +80,7 @@ impl Planner for messages::AllowAccessRequest {
         }
         plan.warn(missing_initiators(&after, &volume, &initiator, after.is_nvme(record.id)));
         let export = plan.facts.state.volume_by_id(record.id).is_none().then_some(record.id);
-        let allowed = Allowed { volume, initiator, export };
+        let allowed = Allowed { volume: record.id, initiator, export };
         if is_changed {
             log_allowed(plan, &allowed.initiator, &allowed.entry(&after)?);
         }
@@ -94,13 +94,14 @@ impl Allowed {
     /// # Errors
     /// If the entry has been removed again.
     pub fn response(&self, state: &ControlState) -> Result<messages::AllowAccessResponse, Refusal> {
-        let wwid = state.volume(&self.volume).map(|record| identity(state, record).wwid).unwrap_or_default();
+        let wwid = state.volume_by_id(self.volume).map(|record| identity(state, record).wwid).unwrap_or_default();
         let messages::AccessEntry { volume, target, lun, read_only, .. } = self.entry(state)?;
         Ok(messages::AllowAccessResponse { volume, target, wwid, lun, read_only })
     }
 
     fn entry(&self, state: &ControlState) -> Result<messages::AccessEntry, Refusal> {
-        let Self { volume, initiator, .. } = self;
+        let record = state.volume_by_id(self.volume).ok_or(Rejection::NoSuchVolumeId(self.volume))?;
+let (volume, initiator) = (&record.name, &self.initiator);
         let found =
             list(state, volume.as_str())?.into_iter().find(|entry| entry.initiator == initiator.to_string());
         found.ok_or_else(|| Refusal::NotFound(message!("access-entry-not-found", initiator, volume)))
@@ -122,8 +123,8 @@ impl Planner for messages::DenyAccessRequest {
         // Linux keeps a namespace, with its queued writes, while one of its paths is down. Only the host can tell that it is gone.
         let members = before.members(&initiator);
         let command = match self.release_lun && !members.iter().any(|name| is_nqn(name.as_str())) {
-            true => Command::Hosts(HostCommand::Release { volume: volume.clone(), owner: initiator.clone() }),
-            false => Command::DenyInitiator { volume: volume.clone(), initiator: initiator.clone() },
+            true => Command::Hosts(HostCommand::Release { volume: plan.key(&volume)?, owner: initiator.clone() }),
+            false => Command::DenyInitiator { volume: plan.key(&volume)?, initiator: initiator.clone() },
         };
         if !plan.apply(command)? {
             return Err(Refusal::NotFound(message!("access-entry-not-found", initiator, volume)));
@@ -132,7 +133,7 @@ impl Planner for messages::DenyAccessRequest {
         plan.log("access-denied", message!("access-removed", initiator, volume));
         let after = plan.state();
         let others = covering(&after, volume.as_str(), &initiator).into_iter().map(|entry| entry.initiator);
-        Ok(Denied { response: messages::DenyAccessResponse { still_allowed_by: others.collect() }, volume })
+        Ok(Denied { response: messages::DenyAccessResponse { still_allowed_by: others.collect() }, volume: plan.volume(volume.as_str())?.id })
     }
 }
 
@@ -195,7 +196,7 @@ fn export(plan: &mut Plan, volume: &str, snapshot: &str) -> Result<VolumeName, R
         snapshot_name: snapshot.to_owned(),
         created_unix_ms: plan.facts.now_ms,
     })?;
-    plan.apply(Command::ExportSnapshot { volume: name.clone() })?;
+    plan.apply(Command::ExportSnapshot { volume: plan.key(&name)? })?;
     plan.log("volume-created", message!("volume-cloned", clone = name, volume, snapshot))
         .with("volume", &name);
     Ok(name)
@@ -276,17 +277,17 @@ fn protocol_for(
     } else if is_usable {
         Ok(None)
     } else {
-        set_protocol(record, !is_nvme).map(Some)
+        set_protocol(state, record, !is_nvme).map(Some)
     }
 }
 
 /// The command that changes a volume's protocol. Hosts of the new one could not remove the registrations of the old.
-pub(crate) fn set_protocol(record: &VolumeRecord, is_nvme: bool) -> Result<HostCommand, Refusal> {
+pub(crate) fn set_protocol(state: &ControlState, record: &VolumeRecord, is_nvme: bool) -> Result<HostCommand, Refusal> {
     let (saved, volume) =
         (serde_json::from_slice::<PersistedReservations>(&record.reservations.encoded), record.name.clone());
     match saved.is_ok_and(|saved| !saved.registrations.is_empty()) {
         true => Err(Refusal::Invalid(message!("protocol-has-reservations", volume))),
-        false => Ok(HostCommand::SetProtocol { volume, is_nvme }),
+        false => Ok(HostCommand::SetProtocol { volume: state.key(record), is_nvme }),
     }
 }
 

@@ -63,7 +63,7 @@ impl Planner for MigrateVolumeRequest {
             let message = message!("migration-started", volume, source = takeover.settings.address);
             plan.log("migration-started", message).with("volume", &volume);
         }
-        let set = MigrationCommand::Set { volume, settings: Box::new(takeover.settings) };
+        let set = MigrationCommand::Set { volume: plan.key(&volume)?, settings: Box::new(takeover.settings) };
         plan.apply_together(takeover.decisions.into_iter().chain([set.into()]).collect())?;
         plan.act(None);
         Ok(Migrating(Some(crate::volumes::NewVolume { id: plan.volume(&self.name)?.id, is_created })))

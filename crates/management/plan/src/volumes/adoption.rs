@@ -58,7 +58,7 @@ impl Planner for AdoptVolumesRequest {
                 &volume,
                 Command::AdoptVolume { volume: *id, label, primary: plan.node.name.clone() },
             )?;
-            let settings = settings.clone().commands(&plan.state(), &volume);
+            let settings = settings.clone().commands(&plan.state(), &plan.key(&volume)?);
             for setting in settings {
                 if let Err(reason) = plan.apply(setting) {
                     plan.log("volume-adopted", message!("adopt-setting-dropped", volume, reason))

@@ -66,7 +66,7 @@ impl Planner for CloneVolumeRequest {
         let start = Start { origin: &origin, epoch: origin.epoch, version, name: snapshot.clone() };
         let id = add(plan, start, &name, (None, &self.labels))?;
         if size_bytes > origin.size_bytes {
-            plan.state_after(&Command::ResizeVolume { name: name.clone(), size_bytes, may_shrink: false })?;
+            plan.state_after(&Command::ResizeVolume { name: plan.key(&name)?, size_bytes, may_shrink: false })?;
         }
         plan.log("volume-created", message!("volume-cloned", clone = name, volume, snapshot))
             .with("volume", name);
@@ -91,10 +91,10 @@ pub(crate) fn add(
     };
     take_name(plan, name, clone)?;
     if plan.state().ancestor_count(origin) >= MAX_SHARED_DEPTH {
-        plan.apply(Command::SetDetaching { volume: name.clone(), is_on: true })?;
+        plan.apply(Command::SetDetaching { volume: plan.key(name)?, is_on: true })?;
     }
     if description.is_some() || !labels.is_empty() {
-        plan.apply(Command::DescribeVolume { volume: name.clone(), description, labels: labels.clone() })?;
+        plan.apply(Command::DescribeVolume { volume: plan.key(name)?, description, labels: labels.clone() })?;
     }
     Ok(plan.volume(name.as_str())?.id)
 }

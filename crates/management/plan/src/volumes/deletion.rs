@@ -82,8 +82,8 @@ pub fn delete(
     let (force, deleted_unix_ms) = (request.force || record.is_retired(), plan.facts.now_ms);
     let needed_by =
         request.deferred.then(|| Some(plan.state().descendant_in_use(id)?.name.to_string())).flatten();
-    let (volume, size) = (&record.name, show_size(record.size_bytes));
-    plan.apply(match (needed_by.is_some() || protected_until_ms.is_some(), is_kept) {
+    let (volume, size, name) = (&record.name, show_size(record.size_bytes), plan.key(&name)?);
+plan.apply(match (needed_by.is_some() || protected_until_ms.is_some(), is_kept) {
         (true, _) => Command::DeferDeletion { name, force, purge: request.purge, deleted_unix_ms },
         (false, true) => Command::TrashVolume { name, force, deleted_unix_ms },
         (false, false) => Command::DeleteVolume { name, force, deleted_unix_ms },

@@ -122,8 +122,8 @@ impl Planner for messages::RenameVolumeRequest {
     fn plan(&self, plan: &mut Plan) -> Result<VolumeId, Refusal> {
         let new_name: VolumeName = self.new_name.parse()?;
         let record = plan.served_volume(&self.name)?;
-        let name = record.name.clone();
-        plan.state().check_act(&record, Act::Rename)?;
+        let name = plan.key(&record.name)?;
+plan.state().check_act(&record, Act::Rename)?;
         if take_name(plan, &new_name, Command::RenameVolume { name, new_name: new_name.clone() })? {
             let message = message!("volume-renamed", volume = record.name, new_name);
             plan.log("volume-renamed", message).with("volume", new_name);
@@ -139,11 +139,14 @@ impl Planner for messages::UndeleteVolumeRequest {
 
     fn plan(&self, plan: &mut Plan) -> Result<VolumeId, Refusal> {
         let volume: VolumeName = self.name.parse()?;
-        plan.apply(Command::UndeleteVolume { name: volume.clone() })?;
+        let state = plan.state();
+// The command refuses a name that no deleted volume has.
+let key = state.deleted_volume(&volume).map_or_else(|| volume.clone().into(), |record| state.key(record));
+plan.apply(Command::UndeleteVolume { name: key.clone() })?;
         let record = plan.volume(&self.name)?;
         if record.is_retired() {
             let labels = [(RETIRED_LABEL.to_owned(), String::new())].into();
-            plan.apply(Command::DescribeVolume { volume: volume.clone(), description: None, labels })?;
+            plan.apply(Command::DescribeVolume { volume: key, description: None, labels })?;
         }
         plan.log("volume-undeleted", message!("volume-undeleted", volume)).with("volume", volume);
         plan.await_pool(record.id);
@@ -201,7 +204,7 @@ impl Planner for messages::SetFormattingRequest {
                 return Err(Refusal::Impossible(message!("volume-not-blank", volume)));
             }
             _ => drop(
-                plan.apply(Command::Hosts(HostCommand::SetFormatting { volume: volume.clone(), owner }))?,
+                plan.apply(Command::Hosts(HostCommand::SetFormatting { volume: plan.key(&volume)?, owner }))?,
             ),
         }
         Ok(Formatted(volume))
@@ -232,7 +235,7 @@ impl Planner for messages::DetachCloneRequest {
         if record.is_snapshot_export {
             return Err(Refusal::Impossible(message!("snapshot-export-not-detachable", volume)));
         }
-        if plan.apply(Command::SetDetaching { volume: volume.clone(), is_on: !self.cancel })? {
+        if plan.apply(Command::SetDetaching { volume: plan.key(volume)?, is_on: !self.cancel })? {
             let message = match self.cancel {
                 true => message!("clone-detach-cancelled", volume),
                 false => message!("clone-detach-started", volume),
@@ -249,7 +252,7 @@ impl Planner for messages::DetachCloneRequest {
 /// If the size is invalid, or smaller without `may_shrink`.
 pub fn resize(plan: &mut Plan, name: &str, size_bytes: u64, may_shrink: bool) -> Result<VolumeId, Refusal> {
     let record = plan.served_volume(name)?;
-    if plan.apply(Command::ResizeVolume { name: record.name.clone(), size_bytes, may_shrink })? {
+    if plan.apply(Command::ResizeVolume { name: plan.key(&record.name)?, size_bytes, may_shrink })? {
         let (from, to) = (show_size(record.size_bytes), show_size(size_bytes));
         plan.log("volume-resized", message!("volume-resized", volume = name, from, to));
     }

@@ -26,7 +26,7 @@ impl Planner for messages::SetVolumeHomeRequest {
 
     fn plan(&self, plan: &mut Plan) -> Result<VolumeId, Refusal> {
         let record = plan.volume(&self.name)?;
-        plan.apply(Command::SetHome { volume: record.name.clone(), home: node_or_none(&self.home)? })?;
+        plan.apply(Command::SetHome { volume: plan.key(&record.name)?, home: node_or_none(&self.home)? })?;
         Ok(record.id)
     }
 }
@@ -62,7 +62,7 @@ impl Planner for messages::ForcePrimaryRequest {
             if let Some(size_bytes) =
                 copies.values().map(|copy| copy.size_bytes).max().filter(|size| *size > record.size_bytes)
             {
-                plan.apply(Command::ResizeVolume { name: volume, size_bytes, may_shrink: false })?;
+                plan.apply(Command::ResizeVolume { name: plan.key(&volume)?, size_bytes, may_shrink: false })?;
             }
             plan.apply(Command::ForceRecovery { volume: record.id, node })?;
             return Ok(Forced { volume: record.id, epoch: None });

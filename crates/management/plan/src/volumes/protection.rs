@@ -33,7 +33,7 @@ impl Planner for messages::SetSnapshotScheduleRequest {
             (None, every_seconds) => ScheduleChange::End(every_seconds),
         };
         plan.warn(warnings::schedules(&state, volume));
-        if plan.apply(change.command(record.name.clone()))? {
+        if plan.apply(change.command(plan.key(&record.name)?))? {
             plan.log("snapshot-schedule", describe_change(&record.name, change)).with("volume", volume);
         }
         Ok(record.id)
@@ -49,7 +49,7 @@ impl Planner for messages::SetRetentionWindowRequest {
             window(self.seconds.ok_or_else(|| Refusal::Invalid(message!("retention-seconds-required")))?);
         let record = plan.volume(&self.volume)?;
         plan.warn(warnings::window(&plan.state(), &self.volume, self.seconds));
-        if plan.apply(Command::SetRetentionWindow { volume: record.name.clone(), seconds })? {
+        if plan.apply(Command::SetRetentionWindow { volume: plan.key(&record.name)?, seconds })? {
             plan.log("retention-window", describe_window(&record.name, seconds)).with("volume", &record.name);
         }
         Ok(record.id)

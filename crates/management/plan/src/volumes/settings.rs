@@ -99,7 +99,7 @@ fn commands(
     record: &VolumeRecord,
     request: &SetVolumeRequest,
 ) -> Result<Vec<Command>, Refusal> {
-    let (state, volume) = (plan.state(), || record.name.clone());
+    let (state, volume) = (plan.state(), || state.key(record));
     let limits = requested_limits(request, record.limits)?;
     if limits.reserved_bytes > record.limits.reserved_bytes {
         check_reservation(plan, record, limits)?;
@@ -122,7 +122,7 @@ fn commands(
         );
     }
     let commands = [
-        is_nvme.map(|is_nvme| set_protocol(record, is_nvme).map(Command::Hosts)).transpose()?,
+        is_nvme.map(|is_nvme| set_protocol(&state, record, is_nvme).map(Command::Hosts)).transpose()?,
         (limits != record.limits).then(|| Command::SetVolumeLimits { volume: volume(), limits }),
         requested_tier(&request.tier)?.map(|tier| Command::SetVolumeTier { volume: volume(), tier }),
         request.compress.map(|is_on| Command::SetCompression { volume: Some(volume()), is_on }),
@@ -147,7 +147,7 @@ fn check_reservation(plan: &mut Plan, record: &VolumeRecord, limits: VolumeLimit
     if nodes.iter().any(|node| *node != plan.node.name && !facts.knows_space(node)) {
         return Err(Refusal::Impossible(message!("space-reservation-needs-peer")));
     }
-    let reserved = plan.change_with(Some(Command::SetVolumeLimits { volume: record.name.clone(), limits }));
+    let reserved = plan.change_with(Some(Command::SetVolumeLimits { volume: state.key(record), limits }));
     plan.shortage(&reserved, &nodes)?.map_or(Ok(()), |Shortage { node, needed_bytes, free_bytes }| {
         let (free, needed) = (show_size(free_bytes), show_size(needed_bytes));
         Err(Refusal::Impossible(message!("space-reservation-too-large", node, free, needed)))

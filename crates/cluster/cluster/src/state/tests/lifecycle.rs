@@ -242,3 +242,28 @@ fn an_origin_is_released_only_after_both_nodes_have_copied_in_one_epoch_and_unli
     machine.must(report("b", DetachStep::Unlink));
     machine.must(trash("data", 5));
 }
+
+#[test]
+fn a_command_does_not_reach_the_volume_that_has_taken_a_name() {
+    let mut machine = Machine::with_nodes(&["a"]);
+    let create = || Command::CreateVolume {
+        name: "db".parse().unwrap(),
+        size_bytes: MIN_VOLUME_BYTES,
+        sector: SectorSize::Emulated512,
+        redundancy: Redundancy::Local,
+        primary: "a".parse().unwrap(),
+        created_unix_ms: 1,
+    };
+    machine.must(create());
+    let key = machine.state.key(machine.record("db"));
+    let delete = Command::DeleteVolume { name: key.clone(), force: false, deleted_unix_ms: 2 };
+    assert_eq!(serde_json::from_value::<Command>(serde_json::to_value(&delete).unwrap()).unwrap(), delete);
+    machine.must(Command::RenameVolume { name: key, new_name: "old".parse().unwrap() });
+    machine.must(create());
+    machine.must(delete.clone());
+    assert!(machine.apply(delete).is_err());
+    assert_eq!(Vec::from_iter(machine.state.volumes().map(|record| record.name.as_str())), ["db"]);
+
+    let older = ControlState::in_format(23).key(machine.record("db"));
+    assert_eq!(serde_json::to_string(&older).unwrap(), r#""db""#);
+}

@@ -262,8 +262,7 @@ impl Commits {
         };
         match self.core.apply(entries).await {
             Err(Refusal::Unknown(error)) => Err(Refusal::Unknown(match commands.last() {
-                Some(Command::ResizeVolume { name, size_bytes, .. }) => {
-                    message!("resize-outcome-unknown", error, volume = name, bytes = size_bytes)
+                Some(Command::ResizeVolume { name, size_bytes, .. }) if let Some(record) = state.volume_by_key(name) => { message!("resize-outcome-unknown", error, volume = record.name, bytes = size_bytes)
                 }
                 _ => error,
             })),
