@@ -108,7 +108,7 @@ fn with_shared_transport(mut code: String, file: &FileDescriptorProto) -> Result
         let (method, path) = (snake_case(call), format!("\"/{}.Management/{call}\"", &PACKAGE[1..]));
         let client = format!(
             "{{ let request = crate::unary::encode_request(request.into_request());
-            let call = crate::unary::call(&mut self.inner, (&mut self.intent, self.warn), ({method:?}, {path}), request);
+            let call = crate::unary::call(&mut self.inner, &mut self.intent, self.warn, ({method:?}, {path}), request);
             crate::unary::decode_response(call.await?, &mut self.intent) }}"
         );
         code.replace_range(block_after(&code, &format!("pub async fn {method}("))?, &client);

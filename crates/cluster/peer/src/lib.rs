@@ -24,6 +24,7 @@ pub mod probe;
 pub mod quorum;
 pub mod remote;
 mod rotation;
+pub mod runtime;
 pub mod sealing;
 pub mod settings;
 pub mod status;

@@ -492,10 +492,19 @@ pub fn start(setup: QuorumSetup) -> Result<(QuorumHandle, std::thread::JoinHandl
             Err(error) => return drop(started.send(Err(QuorumError::System(error.to_string())))),
         };
         runtime.block_on(async {
+            let member = crate::rotation::Member {
+                name: setup.name.clone(),
+                cluster: setup.settings.cluster_uuid,
+                directory: setup.settings.tls_dir.clone(),
+            };
             match Worker::start(setup, own_inputs) {
                 Ok((worker, handle)) => {
-                    let _ = started.send(Ok(handle));
-                    worker.run(received).await;
+                    let _ = started.send(Ok(handle.clone()));
+                    tokio::select! {
+                    biased;
+                    () = worker.run(received) => {}
+                    () = member.run(handle) => {}
+                    }
                 }
                 Err(error) => drop(started.send(Err(error))),
             }

@@ -3,6 +3,7 @@
 //! The new CA's key reaches each node through the control state, sealed with a key from ECDH on P-256. Neither the witness nor
 //! the holder of the old CA can open it.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,14 +17,18 @@ use crate::authority::{
     Authority, AuthorityError, MemberKey, MemberKeyPair, Subject, generation_of, read, write_secret,
 };
 use crate::quorum::QuorumHandle;
+use crate::runtime::ThreadRuntime;
 use crate::tls::{CA_NAME, KEY_NAME, fingerprint};
 use crate::{key_files, sealing};
+use gemel_base::runtime::LocalBoxFuture;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::sealing::SealingKey;
-use gemel_cluster::state::authority::{AuthorityCommand, Grant, Issued, Offer, Rotation};
+use gemel_cluster::state::authority::{AuthorityCommand, AuthorityState, Grant, Issued, Offer, Rotation};
 use gemel_cluster::state::secret::{Secret, authority_key_context};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState};
 use gemel_jobs::rotation::{KeyDirectory, Result};
+use gemel_jobs::{Due, JobKind, Node, Progress, Runner, Stepped, Steps, Turn, Wait};
+use gemel_message::{Message, ToMessage};
 
 /// A node or the witness.
 pub(crate) struct Member {
@@ -34,29 +39,11 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Takes each step when it is due.
-    pub(crate) async fn follow(self, quorum: QuorumHandle) {
-        let (member, mut states) = (Arc::new(self), quorum.watch());
-        loop {
-            let (own, state) = (member.clone(), quorum.state());
-            let seen = state.authority().clone();
-            let is_idle = match tokio::task::spawn_blocking(move || own.act(&state)).await {
-                Ok(Ok(Some(command))) => match quorum.apply(command).await {
-                    Ok(_) if *quorum.state().authority() != seen => continue,
-                    _ => false,
-                },
-                Ok(Ok(None)) => seen.rotation.is_none(),
-                Ok(Err(error)) => {
-                    tracing::debug!(%error, "cannot update the key directory");
-                    false
-                }
-                Err(_) => return,
-            };
-            tokio::select! {
-                is_open = async { states.wait_for(|state| *state.authority() != seen).await.is_ok() } => if !is_open { return },
-                () = tokio::time::sleep(RETRY_INTERVAL), if !is_idle => {}
-            }
-        }
+    /// Takes each step when it is due, until it is dropped.
+    pub(crate) async fn run(self, quorum: QuorumHandle) {
+        let steps = Rotations { member: Arc::new(self), quorum, settled: RefCell::default() };
+        let (second, progress) = (Duration::from_secs(1), &Progress::default());
+        Runner { node: &steps, runtime: &ThreadRuntime, second, progress }.run(&steps).await;
     }
 
     fn act(&self, state: &ControlState) -> Result<Option<Command>> {
@@ -69,6 +56,61 @@ impl Member {
             write_secret(&path, &hex::encode(random_key()?.to_bytes()))?;
         }
         Ok(SecretKey::from_slice(&hex::decode(read(&path)?)?)?)
+    }
+}
+
+/// A member's steps, on a runner of its own, because a witness has no other.
+struct Rotations {
+    member: Arc<Member>,
+    quorum: QuorumHandle,
+    /// The last state without a rotation in which nothing was left to do.
+    settled: RefCell<Option<AuthorityState>>,
+}
+
+impl Steps for &Rotations {
+    // One pass for all states, so that two steps never work on the keys at once.
+    type Pass = ();
+
+    fn due(&self, state: &ControlState) -> Vec<Due<()>> {
+        let due = Due { id: JobKind::Rotation.on(0, 0), pass: (), from: Default::default(), rank: 0 };
+        Vec::from_iter((self.settled.borrow().as_ref() != Some(state.authority())).then_some(due))
+    }
+
+    async fn step(&self, (): &(), turn: Turn) -> std::result::Result<Stepped, Wait> {
+        let (member, state) = (self.member.clone(), self.quorum.state());
+        let seen = state.authority().clone();
+        let acted = tokio::task::spawn_blocking(move || member.act(&state)).await.map_err(Message::plain)?;
+        let acted = acted.inspect_err(|error| tracing::debug!(%error, "cannot update the key directory"));
+        match acted.map_err(Message::plain)? {
+            Some(command) => self.apply(command).await?,
+            None if seen.rotation.is_none() => *self.settled.borrow_mut() = Some(seen.clone()),
+            None => {}
+        }
+        let has_moved = *self.quorum.state().authority() != seen;
+        Ok(if has_moved { Stepped::Moved(turn.from, 0) } else { Stepped::Idle })
+    }
+}
+
+impl Node for Rotations {
+    fn name(&self) -> &NodeName {
+        &self.member.name
+    }
+
+    fn state(&self) -> Arc<ControlState> {
+        self.quorum.state()
+    }
+
+    fn changed(&self) -> LocalBoxFuture<'_, ()> {
+        // The runner's polling is soon enough.
+        Box::pin(std::future::pending())
+    }
+
+    fn apply(&self, command: Command) -> LocalBoxFuture<'_, std::result::Result<(), Message>> {
+        Box::pin(async { self.quorum.apply(command).await.map(drop).map_err(|error| error.to_message()) })
+    }
+
+    fn room(&self) -> LocalBoxFuture<'_, u64> {
+        Box::pin(std::future::ready(0))
     }
 }
 
@@ -180,7 +222,6 @@ fn shared_key(own: &SecretKey, other: &[u8]) -> Result<SealingKey> {
     Ok(SealingKey::derive(shared.raw_secret_bytes().as_ref()))
 }
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// They must fit into one log entry.
 const MAX_RESEALED_AT_ONCE: usize = 256;
 

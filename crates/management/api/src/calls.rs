@@ -300,8 +300,10 @@ impl Calls {
             self.admit(&actor, required, act.as_deref(), name)?;
             // A node's own calls come without an intent and are not judged.
             let given = Intent::of(&request).or((actor.way != CallSource::Member).then(Intent::default));
-let Intent { is_dry_run, accepts_loss, .. } = given.clone().unwrap_or_default();
-if let Some(given) = given { request.extensions_mut().insert(given); }
+            let Intent { is_dry_run, accepts_loss, .. } = given.clone().unwrap_or_default();
+            if let Some(given) = given {
+                request.extensions_mut().insert(given);
+            }
             let job = request.get_ref().job().map(|(kind, subject)| {
                 let is_own = subject.is_empty() && kind < gemel_jobs::JobKind::Rotation;
                 gemel_jobs::name_of(
@@ -377,7 +379,8 @@ if let Some(given) = given { request.extensions_mut().insert(given); }
     async fn run_checked<C: Call>(
         &self,
         actor: &Actor,
-        scope: Option<&Scope>, request: Request<C>,
+        scope: Option<&Scope>,
+        request: Request<C>,
     ) -> Answer<C::Response> {
         if let Some(labelling) = request.get_ref().labelling().filter(|_| actor.way != CallSource::Member) {
             let checked =
@@ -470,7 +473,7 @@ pub(crate) fn role_of<T>(request: &Request<T>) -> Role {
 }
 
 fn is_dry_run<T>(request: &Request<T>) -> bool {
-request.extensions().get::<Intent>().is_some_and(|intent| intent.is_dry_run)
+    request.extensions().get::<Intent>().is_some_and(|intent| intent.is_dry_run)
 }
 
 /// The scope of the token whose call the other node has forwarded.

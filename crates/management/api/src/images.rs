@@ -55,7 +55,7 @@ impl ManagementService {
     ) -> Result<Response<Answers<WriteVolumeResponse>>, Status> {
         let was_forwarded = is_forwarded(&request);
         let intent = request.extensions().get::<gemel_rpc::intent::Intent>().cloned();
-let allowance = request.extensions().get().cloned().unwrap_or(Allowance::Unlimited);
+        let allowance = request.extensions().get().cloned().unwrap_or(Allowance::Unlimited);
         let mut pieces = request.into_inner();
         let first = pieces.message().await?;
         let first =

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use tonic::transport::{Channel, Endpoint};
 
-use gemel_rpc::intent::Intent;
 use super::error::{CliError, connection_error};
 use super::local_socket;
 use gemel_peer::link::root_cause;
@@ -17,6 +16,7 @@ use gemel_peer::settings::with_port;
 use gemel_peer::tls::{AdministratorKeys, is_distrust};
 use gemel_rpc as rpc;
 use gemel_rpc::MANAGEMENT_PORT;
+use gemel_rpc::intent::Intent;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{Cluster, GetClusterRequest};
 
@@ -31,15 +31,19 @@ pub type Client = ManagementClient<Channel>;
 pub(crate) struct Endpoints<'a> {
     pub addresses: &'a [String],
     pub identity: Option<&'a Path>,
-pub is_dry_run: bool,
-pub accepts_loss: bool,
+    pub is_dry_run: bool,
+    pub accepts_loss: bool,
 }
 
 impl Endpoints<'_> {
     /// Connects to any node that responds, which may change from call to call.
     pub async fn connect(self) -> Result<Client, CliError> {
         let mut client = connect(self.addresses, self.identity).await?;
-        client.intent = Some(Intent { is_dry_run: self.is_dry_run, accepts_loss: self.accepts_loss, ..Intent::default() });
+        client.intent = Some(Intent {
+            is_dry_run: self.is_dry_run,
+            accepts_loss: self.accepts_loss,
+            ..Intent::default()
+        });
         client.warn = Some(|warning| gemel_service::terminal::notice(&format!("warning: {warning}")));
         Ok(client)
     }

@@ -44,7 +44,12 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
 }
 
 async fn dispatch(arguments: Arguments, output: Output, setup: RunSetup) -> Result<u8, CliError> {
-    let endpoints = Endpoints { addresses: &arguments.cluster, identity: arguments.identity.as_deref(), is_dry_run: arguments.dry_run, accepts_loss: arguments.accept_loss };
+    let endpoints = Endpoints {
+        addresses: &arguments.cluster,
+        identity: arguments.identity.as_deref(),
+        is_dry_run: arguments.dry_run,
+        accepts_loss: arguments.accept_loss,
+    };
     let client = || endpoints.connect();
     match arguments.noun {
         Noun::Setup(wanted) => setup(wanted).await?,
@@ -202,7 +207,7 @@ async fn run_node(client: &mut Client, output: Output, verb: NodeVerb) -> Result
             let request =
                 ShutdownNodeRequest { node: node.clone().unwrap_or_default(), force, ..Default::default() };
             client.intent.get_or_insert_default().accepts_loss |= is_confirmed;
-client.shutdown_node(request).await?;
+            client.shutdown_node(request).await?;
             let text = match &node {
                 Some(node) => format!("node {node} is shutting down"),
                 None => "the node is shutting down".to_owned(),

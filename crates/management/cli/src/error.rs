@@ -45,7 +45,7 @@ impl CliError {
             Self::Refused(_) => REFUSED,
             Self::Unreachable(_) => UNREACHABLE,
             Self::Local(_) | Self::Output(_) => LOCAL,
-Self::Planned(_) => 0,
+            Self::Planned(_) => 0,
         }
     }
 

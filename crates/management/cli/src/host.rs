@@ -2,13 +2,13 @@
 
 use clap::Subcommand;
 
-use gemel_rpc::intent::Intent;
 use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::prompt;
 use super::show::table;
 use super::top::latency;
+use gemel_rpc::intent::Intent;
 use gemel_rpc::management::{
     AcknowledgeHostRequest, ChangeHostRequest, ClearReservationsRequest, GetClusterRequest, GetStatusRequest,
     Host, HostGroup, HostPath, ListHostGroupsRequest, ListHostsRequest, ListNamedHostsRequest,
@@ -208,9 +208,11 @@ pub(crate) async fn check_last_paths(
         }
     };
     let Intent { is_dry_run, accepts_loss, .. } = client.intent.clone().unwrap_or_default();
-let (stopped, is_confirmed) = (nodes.iter().filter(|node| Some(&node.name) == name.as_ref()), is_confirmed || accepts_loss);
-// A dry run asks nothing, and so confirms nothing.
-warn_of_last_paths(stopped, is_confirmed || is_dry_run).map(|answer| if is_dry_run { is_confirmed } else { answer })
+    let (stopped, is_confirmed) =
+        (nodes.iter().filter(|node| Some(&node.name) == name.as_ref()), is_confirmed || accepts_loss);
+    // A dry run asks nothing, and so confirms nothing.
+    warn_of_last_paths(stopped, is_confirmed || is_dry_run)
+        .map(|answer| if is_dry_run { is_confirmed } else { answer })
 }
 
 /// The nodes, with the hosts that depend on each at this moment.
@@ -236,7 +238,7 @@ pub(crate) fn warn_of_last_paths<'a>(
         is_any = true;
     }
     match is_confirmed || !is_any {
-true => Ok(is_confirmed),
+        true => Ok(is_confirmed),
         false if prompt::is_interactive() => prompt::confirm("Continue?").map(|()| true),
         false => Err(CliError::Refused("nothing was done: to cut these hosts off, add --yes".to_owned())),
     }

@@ -66,7 +66,12 @@ pub async fn of_failures(client: &mut Client, output: Output, failures: Vec<Stri
 
 /// Warns of what gives way to an image's data, on `node` or else on both. That is an estimate, because zeros take no
 /// space. The node stops the import if it comes true.
-pub(crate) async fn warn_of_import(client: &mut Client, output: Output, file: &Path, node: Option<String>) -> Result<(), CliError> {
+pub(crate) async fn warn_of_import(
+    client: &mut Client,
+    output: Output,
+    file: &Path,
+    node: Option<String>,
+) -> Result<(), CliError> {
     let written_bytes = file.metadata().map_or(0, |file| file.blocks() * 512);
     let request =
         GetImpactRequest { failures: Vec::new(), written_bytes, written_node: node.unwrap_or_default() };

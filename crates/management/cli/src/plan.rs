@@ -32,7 +32,6 @@ impl PlanOptions {
             .iter()
             .fold("Plan:\n".to_owned(), |text, line| format!("{text}  {}\n", terminal::line(&line.message)));
         if self.dry_run {
-            
             return output.one(&plan, |_| format!("{text}Dry run: nothing was changed.\n")).map(|()| None);
         }
         if !self.yes && prompt::is_interactive() {

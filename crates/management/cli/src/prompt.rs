@@ -8,7 +8,6 @@ use gemel_service::{small_file, terminal};
 
 /// Asks a question that must be answered with yes.
 pub fn confirm(question: &str) -> Result<(), CliError> {
-    
     eprint!("{} [y/N] ", terminal::page(question, &()));
     match read_line()?.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
@@ -17,7 +16,8 @@ pub fn confirm(question: &str) -> Result<(), CliError> {
 }
 
 /// Requires the volume's name as confirmation before an operation that loses data.
-pub(crate) fn confirm_by_name(client: &Client,
+pub(crate) fn confirm_by_name(
+    client: &Client,
     volume: &str,
     given: Option<String>,
     warning: impl FnOnce() -> String,
@@ -27,7 +27,8 @@ pub(crate) fn confirm_by_name(client: &Client,
 }
 
 /// The same for any name. `what` says what it names.
-pub(crate) fn confirm_typed(client: &Client,
+pub(crate) fn confirm_typed(
+    client: &Client,
     what: &str,
     name: &str,
     given: Option<String>,
@@ -48,7 +49,8 @@ pub(crate) fn confirm_typed(client: &Client,
 }
 
 /// Like [`confirm_by_name`], but a script is not prompted.
-pub(crate) fn confirm_at_terminal(client: &Client,
+pub(crate) fn confirm_at_terminal(
+    client: &Client,
     volume: &str,
     given: Option<String>,
     warning: impl FnOnce() -> String,

@@ -41,7 +41,8 @@ pub async fn names(client: &mut Client, typed: &[String], deleted: bool) -> Resu
 }
 
 /// Runs `act` for each name. It goes on after a refusal, and reports each on standard error.
-pub async fn each(output: Output,
+pub async fn each(
+    output: Output,
     names: Vec<String>,
     act: impl AsyncFnMut(String) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
@@ -49,7 +50,8 @@ pub async fn each(output: Output,
 }
 
 /// The same for some of `count` volumes.
-async fn among(output: Output,
+async fn among(
+    output: Output,
     count: usize,
     names: Vec<String>,
     mut act: impl AsyncFnMut(String) -> Result<(), CliError>,
@@ -57,8 +59,8 @@ async fn among(output: Output,
     let (mut refused, mut is_planned) = (0, false);
     for name in names {
         match print_plan(output, act(name.clone()).await) {
-Err(CliError::Planned(_)) => is_planned = true,
-Err(CliError::Refused(reason)) if count > 1 => {
+            Err(CliError::Planned(_)) => is_planned = true,
+            Err(CliError::Refused(reason)) if count > 1 => {
                 terminal::notice(&format!("{name}: {}", gemel_message::Message::plain(reason)));
                 refused += 1;
             }
@@ -72,7 +74,9 @@ Err(CliError::Refused(reason)) if count > 1 => {
 }
 
 /// Changes volumes with one call for those of each node. A part that is refused is halved, down to volumes that `one` reports.
-pub async fn together(client: &mut Client, output: Output,
+pub async fn together(
+    client: &mut Client,
+    output: Output,
     names: Vec<String>,
     mut many: impl AsyncFnMut(&mut Client, &[String]) -> Result<(), CliError>,
     mut one: impl AsyncFnMut(&mut Client, String) -> Result<(), CliError>,
@@ -89,7 +93,8 @@ pub async fn together(client: &mut Client, output: Output,
         Vec::from_iter(parts.iter().filter(|(primary, _)| primary.is_some()).map(|(_, part)| &part[..]));
     let mut done = std::collections::BTreeSet::new();
     while let Some(part) = due.pop() {
-        match print_plan(output, many(client, part).await) { Ok(()) | Err(CliError::Planned(_)) => done.extend(part),
+        match print_plan(output, many(client, part).await) {
+            Ok(()) | Err(CliError::Planned(_)) => done.extend(part),
             Err(CliError::Refused(_)) if part.len() > MAX_SINGLE_CALLS => {
                 let (first, second) = part.split_at(part.len() / 2);
                 due.extend([second, first]);

@@ -233,7 +233,12 @@ async fn rebalance(client: &mut Client, output: Output, dry_run: bool) -> Result
     selection::each(output, moves.into_iter().map(|step| step.volume).collect(), act).await
 }
 
-fn confirm_deletion(client: &Client, names: &[String], given: Option<String>, is_purged: bool) -> Result<(), CliError> {
+fn confirm_deletion(
+    client: &Client,
+    names: &[String],
+    given: Option<String>,
+    is_purged: bool,
+) -> Result<(), CliError> {
     let (word, volumes) = match names {
         [name] => (name.clone(), format!("volume {name}")),
         names => (names.len().to_string(), format!("{} volumes ({})", names.len(), host::some_of(names))),

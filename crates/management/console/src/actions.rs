@@ -106,11 +106,11 @@ impl Submission {
     /// Runs a call as the user.
     pub async fn call(&self, call: &str, request: Value) -> Result<JsonAnswer, Refusal> {
         Ok(self.call_with(Intent::default(), call, request).await?)
-}
+    }
 
-pub async fn call_with(&self, intent: Intent, call: &str, request: Value) -> Result<JsonAnswer, Status> {
-self.console.calls.call_with(intent, self.session.actor.clone(), call, request).await
-}
+    pub async fn call_with(&self, intent: Intent, call: &str, request: Value) -> Result<JsonAnswer, Status> {
+        self.console.calls.call_with(intent, self.session.actor.clone(), call, request).await
+    }
 
     /// Leads to `page`, which shows `notice`.
     pub fn finish(&self, is_done: bool, notice: Html, page: &str) -> Response {
@@ -160,8 +160,9 @@ self.console.calls.call_with(intent, self.session.actor.clone(), call, request).
             return Ok(self.finish(is_delivered, results, page));
         }
         let request = Value::Object(request);
-        let answer = self.call_with(Intent { accepts_loss, ..Intent::default() }, call.name, request.clone()).await?;
-let notice = success::notice(call.name, &request, &answer, self.language);
+        let answer =
+            self.call_with(Intent { accepts_loss, ..Intent::default() }, call.name, request.clone()).await?;
+        let notice = success::notice(call.name, &request, &answer, self.language);
         let page = success::page(call.name, &request, &answer.value).unwrap_or_else(|| page.to_owned());
         Ok(self.finish(true, notice, &page))
     }

@@ -88,7 +88,7 @@ fn has_side_effects(plan: &Impact) -> bool {
 
 async fn plan(form: &Submission, call: &Call, request: &Map<String, Value>) -> Result<Impact, Refusal> {
     let intent = Intent { is_dry_run: true, ..Intent::default() };
-Ok(intent::plan_of(form.call_with(intent, call.name, Value::Object(request.clone())).await)?)
+    Ok(intent::plan_of(form.call_with(intent, call.name, Value::Object(request.clone())).await)?)
 }
 
 /// One word for each loss of each volume.

@@ -14,7 +14,7 @@ use gemel_cluster::name::{NodeName, PolicyName};
 use gemel_jobs::damage::AffectedData;
 use gemel_jobs::{Board, Job};
 use gemel_message::Message;
-use gemel_node::disk_health::Health;
+
 use gemel_node::engine::EngineReport;
 use gemel_node::last_errors::ErrorsBySubject;
 use gemel_node::sessions::{RefusedLogin, Validity};
@@ -43,8 +43,6 @@ pub struct Observations {
     /// The other node is reachable, and the mirror connection to it is down.
     pub mirror_down: Option<Duration>,
 
-    /// By path.
-    pub disk_health: BTreeMap<String, Health>,
     /// The spares that were neither ready nor in a slot at the last look.
     pub lost_spares: Option<(Vec<String>, Duration)>,
     /// The last loss of confirmed writes, by node.

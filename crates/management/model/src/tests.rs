@@ -12,6 +12,7 @@ use gemel_cluster::state::schedule::SnapshotSchedule;
 use gemel_cluster::state::volume::{Redundancy, SectorSize};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState};
 use gemel_jobs::{Board, Job, JobKind, Pace};
+use gemel_node::disk_health::Health as DiskHealth;
 use gemel_node::disks::ScrubProgress;
 use gemel_node::engine::{DiskReport, DiskState, EngineReport, PoolReport};
 use gemel_node::internal_requests::PoolOutlook;
@@ -490,7 +491,11 @@ fn a_failed_disk_that_is_leaving_is_not_to_be_replaced() {
 fn an_alert_that_waits_for_a_paused_job_advises_to_resume_it() {
     let leaving = DiskReport { slot: Some(1), state: DiskState::Ok, ..DiskReport::default() };
     let scrub = ScrubProgress { is_running: true, ..ScrubProgress::default() };
-    let pool = PoolReport { disks: vec![leaving], scrub, ..PoolReport::default() };
+    let pool = PoolReport {
+        disks: vec![DiskReport { health: Some(DiskHealth::Failing("why".into())), ..leaving }],
+        scrub,
+        ..PoolReport::default()
+    };
     let (mut state, mut board) = (founded(&["a"]), Board::default());
     let jobs = [JobKind::Shrink, JobKind::Scrub].map(|kind| Job::new(kind.on(1, 0), "a", "copying"));
     for job in &jobs {
@@ -505,7 +510,6 @@ fn an_alert_that_waits_for_a_paused_job_advises_to_resume_it() {
     let own = Observations {
         board,
         scrub: ScrubAge { seconds: 2, limit_seconds: Some(1) },
-        disk_health: [(String::new(), gemel_node::disk_health::Health::Failing("why".into()))].into(),
         ..reporting(pool, PoolOutlook { leaving: vec![1], ..PoolOutlook::default() })
     };
     let view = seen(&state, "a", own);
@@ -521,7 +525,7 @@ fn a_quota_or_an_access_entry_that_takes_something_away_is_predicted() {
     let (volume, initiator) = (&record.name, "iqn.2026-01.org:kvm");
     apply(
         &mut facts,
-        Command::AllowInitiator { volume: volume.clone(), initiator: initiator.parse().unwrap() },
+        Command::AllowInitiator { volume: volume.clone().into(), initiator: initiator.parse().unwrap() },
     );
     facts.sessions = [Session {
         initiator: initiator.into(),
@@ -543,10 +547,11 @@ fn a_quota_or_an_access_entry_that_takes_something_away_is_predicted() {
     let quota = |gibibytes| {
         let mut limits = record.limits;
         limits.quota_bytes = gibibytes * GIB;
-        Command::SetVolumeLimits { volume: volume.clone(), limits }
+        Command::SetVolumeLimits { volume: volume.clone().into(), limits }
     };
     assert_eq!([effects(quota(20)), effects(quota(9))], [vec![], vec![Effect::Space]]);
-    let read_only = Command::AllowReading { volume: volume.clone(), initiator: initiator.parse().unwrap() };
+    let read_only =
+        Command::AllowReading { volume: volume.clone().into(), initiator: initiator.parse().unwrap() };
     assert_eq!(effects(read_only), [Effect::HostPath]);
 }
 
@@ -556,10 +561,10 @@ fn growth_is_predicted_to_cost_recovery_points_where_the_node_drops_them() {
     let record = facts.state.volumes().next().unwrap().clone();
     let mut limits = record.limits;
     limits.quota_bytes = 10 * GIB;
-    apply(&mut facts, Command::SetVolumeLimits { volume: record.name.clone(), limits });
+    apply(&mut facts, Command::SetVolumeLimits { volume: record.name.clone().into(), limits });
     apply(
         &mut facts,
-        Command::SetRetentionWindow { volume: record.name, seconds: RetentionSeconds::new(3600) },
+        Command::SetRetentionWindow { volume: record.name.into(), seconds: RetentionSeconds::new(3600) },
     );
     let pool = facts.pool_mut(&node("a")).unwrap();
     pool.with_points.insert(record.id);
@@ -700,4 +705,18 @@ fn a_resize_that_fails_is_an_alert() {
     assert!(
         alerts(&view).iter().any(|alert| alert.kind == "work-stalled" && alert.message.contains("no space"))
     );
+}
+
+#[test]
+fn a_device_of_unknown_health_raises_a_notice_and_a_file_does_not() {
+    let notice_for = |health| {
+        let disk = DiskReport { path: "/dev/x".to_owned(), health: Some(health), ..DiskReport::default() };
+        let pool = PoolReport { disks: vec![disk], ..PoolReport::default() };
+        let view = seen(&founded(&["a"]), "a", reporting(pool, PoolOutlook::default()));
+        assert!(alerts(&view).iter().all(|alert| alert.kind != "disk-health-unknown"));
+        view.notices().into_iter().find(|notice| notice.kind == "disk-health-unknown")
+    };
+    let notice = notice_for(DiskHealth::Unknown("no SMART".into())).unwrap();
+    assert!(notice.message.contains("/dev/x") && notice.action.contains("smartmontools"));
+    assert!(notice_for(DiskHealth::File).is_none());
 }

@@ -1,6 +1,5 @@
 //! The disks, spares and scrub of this node's pool. These plans need no quorum: they end in a [`PoolAction`].
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use crate::volumes::mirrored;
@@ -14,6 +13,7 @@ use gemel_model::conditions::replaced_by;
 use gemel_model::failure::Failure;
 use gemel_model::impact::{Change, Purpose};
 use gemel_model::space::copying_floor;
+use gemel_node::engine::Upkeep;
 use gemel_node::engine::{DiskChange, DiskReport, DiskState, ExpandRequest, PoolReport};
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show;
@@ -23,7 +23,7 @@ use gemel_store_api::pool::RebuildPriority;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PoolAction {
     Disks(DiskChange),
-    Compress,
+    Upkeep(Upkeep),
     /// Takes the disks in these slots out.
     Shrink(Vec<u8>),
     CancelShrink,
@@ -63,7 +63,7 @@ impl Planner for messages::FailDiskRequest {
             }
             _ => {}
         }
-        if let Some(other) = failing_beside(&pool, &plan.failing_disks()?, found).filter(|_| !self.force) {
+        if let Some(other) = failing_beside(&pool, found).filter(|_| !self.force) {
             let (other, path) = (other.slot.unwrap_or_default(), &other.path);
             return Err(Refusal::Impossible(message!("disk-fail-beside-failing-disk", disk, other, path)));
         }
@@ -107,8 +107,8 @@ impl Planner for messages::ChangeSpareRequest {
         if self.keep {
             plan.check_not_source(vec![absolute(&self.path)?])?;
         }
-        let change = if self.keep { DiskChange::AddSpare } else { DiskChange::RemoveSpare };
-        plan.change_pool(PoolAction::Disks(change(absolute(&self.path)?)), None);
+        let change = DiskChange::Spare { path: absolute(&self.path)?, is_kept: self.keep };
+        plan.change_pool(PoolAction::Disks(change), None);
         Ok(ChangedPool)
     }
 }
@@ -123,7 +123,7 @@ impl Planner for messages::SetRebuildPriorityRequest {
             "high" => RebuildPriority::High,
             priority => return Err(Refusal::Invalid(message!("rebuild-priority-invalid", priority))),
         };
-        plan.change_pool(PoolAction::Disks(DiskChange::SetPriority(priority)), None);
+        plan.change_pool(PoolAction::Upkeep(Upkeep::RebuildPriority(priority)), None);
         Ok(ChangedPool)
     }
 }
@@ -132,12 +132,12 @@ impl Planner for messages::ControlScrubRequest {
     type Outcome = ChangedPool;
 
     fn plan(&self, plan: &mut Plan) -> Result<ChangedPool, Refusal> {
-        let change = match self.action.as_str() {
-            "start" => DiskChange::StartScrub,
-            "stop" => DiskChange::StopScrub,
+        let is_on = match self.action.as_str() {
+            "start" => true,
+            "stop" => false,
             action => return Err(Refusal::Invalid(message!("scrub-action-invalid", action))),
         };
-        plan.change_pool(PoolAction::Disks(change), None);
+        plan.change_pool(PoolAction::Upkeep(Upkeep::Scrub(is_on)), None);
         Ok(ChangedPool)
     }
 }
@@ -149,7 +149,7 @@ impl Planner for messages::CompressPoolRequest {
         if !plan.state().volumes().any(|record| record.is_compressed()) {
             return Err(Refusal::Impossible(message!("compression-not-chosen")));
         }
-        plan.change_pool(PoolAction::Compress, None);
+        plan.change_pool(PoolAction::Upkeep(Upkeep::Compress), None);
         Ok(ChangedPool)
     }
 }
@@ -277,15 +277,11 @@ fn cancel_replacement(plan: &mut Plan, disk: &str) -> Result<ChangedDisk, Refusa
 }
 
 /// Another failing disk of the same tier, if no parity would be left for its bad blocks without `disk`.
-fn failing_beside<'a>(
-    pool: &'a PoolReport,
-    failing_paths: &BTreeSet<String>,
-    disk: &DiskReport,
-) -> Option<&'a DiskReport> {
+fn failing_beside<'a>(pool: &'a PoolReport, disk: &DiskReport) -> Option<&'a DiskReport> {
     let is_failing = |other: &&DiskReport| {
         (other.state, other.is_fast) == (DiskState::Ok, disk.is_fast)
             && other.id != disk.id
-            && failing_paths.contains(&other.path)
+            && other.failing().is_some()
     };
     let failing = Vec::from_iter(pool.disks.iter().filter(is_failing));
     failing

@@ -97,7 +97,9 @@ fn cancel(plan: &mut Plan, job: &Job) -> Result<Option<Rest>, Refusal> {
             return Ok(Some(Rest::CancelImport(job.id.volume())));
         }
         JobKind::Detach => drop(messages::DetachCloneRequest { name, cancel: true }.plan(plan)?),
-        JobKind::Scrub => plan.change_pool(PoolAction::Disks(DiskChange::StopScrub), None),
+        JobKind::Scrub => {
+            plan.change_pool(PoolAction::Upkeep(gemel_node::engine::Upkeep::Scrub(false)), None)
+        }
         JobKind::Shrink => plan.change_pool(PoolAction::CancelShrink, None),
         JobKind::Rebuild => {
             let disk = Some(successor(&plan.report()?.pool).ok_or_else(ended)?.id.clone());

@@ -275,7 +275,10 @@ impl Plan {
     /// Ends a host's formatting of a volume, because it has finished or something else is about to write.
     pub(crate) fn end_formatting(&mut self, volume: &VolumeName) -> Result<(), Refusal> {
         if self.state.is_formatting(volume) {
-            self.apply(Command::Hosts(HostCommand::SetFormatting { volume: self.key(volume)?, owner: None }))?;
+            self.apply(Command::Hosts(HostCommand::SetFormatting {
+                volume: self.key(volume)?,
+                owner: None,
+            }))?;
         }
         Ok(())
     }

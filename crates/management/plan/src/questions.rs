@@ -168,8 +168,6 @@ questions! {
         fn report_with_deleted() -> Arc<EngineReport>;
         /// Waits until the state knows of all volumes in the pool, so that a new one gets another ID.
         fn await_inventory() -> ();
-        /// The paths of the disks that predict their own failure.
-        fn failing_disks() -> BTreeSet<String>;
         /// Refuses disks that a migration still reads.
         fn check_not_source(paths: Vec<PathBuf>) -> ();
         fn capacity_without(slots: Vec<u8>) -> u64;

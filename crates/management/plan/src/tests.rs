@@ -1,7 +1,7 @@
 //! The rules of the plans, as tables of requests and what comes of them.
 
 use std::any::Any;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::disks::PoolAction;
@@ -112,7 +112,6 @@ impl Site {
         match question {
             Question::Pool(Pool::report() | Pool::report_in_time()) => Arc::new(self.report.clone()),
             Question::Pool(Pool::await_inventory() | Pool::check_fits(_)) => Arc::new(()),
-            Question::Pool(Pool::failing_disks()) => Arc::new(BTreeSet::from(["/dev/sd1".to_owned()])),
             Question::Pool(Pool::snapshots(id)) => {
                 let own = self.snapshots.iter().filter(|snapshot| snapshot.volume == id);
                 Arc::new(Arc::<[_]>::from_iter(own.cloned()))
@@ -230,7 +229,7 @@ fn creating() {
         ),
         (reserving.clone(), "space-reservation-needs-peer"),
     ]);
-    let pool = Some(PoolFacts { capacity_bytes: GIB, ..Default::default() });
+    let pool = Some(PoolFacts { capacity_bytes: GIB / 2, ..Default::default() });
     Site { pool, ..Site::new() }.check([(reserving, "space-reservation-too-large")]);
 }
 
@@ -338,6 +337,7 @@ fn disks() {
         path: format!("/dev/sd{slot}"),
         slot: Some(slot),
         state,
+        health: (slot == 1).then(|| gemel_node::disk_health::Health::Failing("why".into())),
         ..Default::default()
     };
     let fail = |name: &str, force, second| {

@@ -35,12 +35,18 @@ pub enum DiskChange {
         /// Proceed even if the new disk contains data.
         force: bool,
     },
-    AddSpare(PathBuf),
-    RemoveSpare(PathBuf),
-    /// Set the rebuild priority.
-    SetPriority(RebuildPriority),
-    StartScrub,
-    StopScrub,
+    /// Add a spare, or remove one.
+    Spare { path: PathBuf, is_kept: bool },
+}
+
+/// A change of the pool's own background work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Upkeep {
+    RebuildPriority(RebuildPriority),
+    /// Start a scrub, or stop it.
+    Scrub(bool),
+    /// Start to compress all blocks that wait for it, cold or not.
+    Compress,
 }
 
 /// Progress and results of the current or last scrub. Times are milliseconds since the Unix epoch.

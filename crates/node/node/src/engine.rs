@@ -12,11 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
-pub use crate::disks::DiskChange;
 use crate::disks::ScrubProgress;
+pub use crate::disks::{DiskChange, Upkeep};
 pub use crate::expansion::ExpandRequest;
 pub use crate::internal_requests::{
-    Following, NewPoint, ReportScope, Room, RoomQuery, Runs, View, VolumeFailures,
+    Following, NewPoint, Recount, ReportScope, Room, RoomQuery, Runs, View, VolumeFailures,
 };
 use crate::internal_requests::{NewCut, PhaseResults, PoolOutlook, Source};
 use crate::sessions::SessionsReport;
@@ -112,8 +112,7 @@ pub enum Request {
     Follow(Following, Reply<VolumeFailures>),
 
     Report(ReportScope, Reply<Box<EngineReport>>),
-    /// Report the sessions. With `true`, their load since it was last taken.
-    Sessions(bool, Reply<SessionsReport>),
+
     /// Report the pool's space.
     Room(RoomQuery, Reply<Room>),
     /// List the snapshots of a served volume, oldest first. With a timeout, each has the bytes that dropping it would free. A
@@ -156,8 +155,7 @@ pub enum Request {
     RollBack(VolumeId, Version, SnapshotRecord, Reply<VolumeSnapshot>),
     /// Carry out the current phase of the group rollback with this number, at this time, for the served volumes.
     RollBackGroup(u64, u64, Reply<Option<PhaseResults>>),
-    /// Free the replica of a volume that has become local to the other node.
-    FreeReplica(VolumeId, Reply<()>),
+
     /// Hand a volume over to the other node, for this reason. Without one, take it by force, although this node lacks
     /// acknowledged writes. Returns whether that has begun. The control state shows when it is complete.
     ChangePrimary(VolumeId, Option<Message>, Reply<bool>),
@@ -170,11 +168,8 @@ pub enum Request {
     ExpandPool(ExpandRequest, Option<u32>, Reply<ExpansionPlan>),
     /// Make these the slots whose disks leave the pool. With `true`, only plan that. Returns the remaining capacity in bytes.
     ShrinkPool(Vec<u8>, bool, Reply<u64>),
-    /// Start to compress all blocks that wait for it, cold or not.
-    Compress(Reply<()>),
-    /// Count the used space again. Returns by how much the counts may be too high, or `None` while that is unknown. With
-    /// `true`, wait until they are exact, which rewrites a map that is on disk.
-    Recount(bool, Reply<Option<u64>>),
+    /// Start, stop or pace the pool's own background work.
+    Upkeep(Upkeep, Reply<()>),
     /// Stop the mirrored volumes cleanly, and start none for this time; zero cancels that. Without a time, shut down: log out
     /// initiators, drain commands and close the pool.
     Stop(Option<Duration>, Reply<()>),
@@ -323,6 +318,8 @@ pub struct EngineReport {
     pub nvme_portals: Vec<SocketAddr>,
     /// Number of normal (non-discovery) sessions.
     pub sessions: u64,
+    /// Only with [`ReportScope::Sessions`] or [`ReportScope::Load`].
+    pub hosts: SessionsReport,
     /// iSCSI names of the hosts that have a session or were recently refused.
     pub initiators: BTreeSet<String>,
     /// Connections that are still logging in.
@@ -478,6 +475,18 @@ pub struct DiskReport {
     pub silence: Option<Duration>,
     /// Whether it belongs to the fast tier.
     pub is_fast: bool,
+    /// What its own data and its behaviour say, unless it is out of service. The control thread adds it.
+    pub health: Option<crate::disk_health::Health>,
+}
+
+impl DiskReport {
+    /// Why it is expected to fail, if it is.
+    pub fn failing(&self) -> Option<&Message> {
+        match &self.health {
+            Some(crate::disk_health::Health::Failing(reason)) => Some(reason),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

@@ -26,6 +26,8 @@ pub struct Following {
     pub sources: Vec<(VolumeId, Option<Source>)>,
     /// The volumes with a damaged map whose copy on the other node is intact.
     pub repairable: Vec<VolumeId>,
+    /// Free this node's replica of a volume that has become local to the other node. Nothing in it has to stay.
+    pub dispensable: Option<VolumeId>,
     /// Wait until these volumes have their labels and sizes.
     pub labelled: Vec<VolumeId>,
     /// Wait until the pool is reported, and has tried to open its local volumes and to free the purged ones.
@@ -40,12 +42,15 @@ pub type VolumeFailures = BTreeMap<VolumeId, Message>;
 /// The disk from which a volume's uncopied blocks are read.
 pub type Source = Box<dyn ForeignDisk + Send + Sync>;
 
-/// The volumes in a report.
+/// What a report covers: the pool with none, one or all of its volumes, or else only the hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportScope {
     None,
     One(VolumeId),
     All,
+    Sessions,
+    /// The sessions' load since it was last taken.
+    Load,
 }
 
 /// The contents of a volume that a read returns.
@@ -81,6 +86,16 @@ pub struct RoomQuery {
     pub wanted_bytes: u64,
     /// A served volume whose writes wait for the caller to free space, while such queries go on.
     pub relieved: Option<VolumeId>,
+    pub recount: Option<Recount>,
+}
+
+/// How the used space is counted again.
+#[derive(Clone, Copy)]
+pub enum Recount {
+    /// Find by how much the counts may be too high.
+    Bound,
+    /// Wait until they are exact, which rewrites a map that is on disk.
+    Exact,
 }
 
 #[derive(Default)]
@@ -91,6 +106,8 @@ pub struct Room {
     pub shortage_bytes: u64,
     /// Whether a write to the relieved volume waits for space, or has failed for lack of it since the last query.
     pub is_starved: bool,
+    /// By how much the counts of used space may be too high. `None` until a recount has ended.
+    pub overcount_bytes: Option<u64>,
 }
 
 /// A phase of a group rollback, and for each volume the epoch in which it has completed that phase.

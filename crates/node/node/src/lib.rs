@@ -23,7 +23,7 @@ pub mod peer_clients;
 mod peer_events;
 pub mod pool_recreation;
 pub mod remembered;
-pub mod runtime;
+
 pub mod sessions;
 pub mod snapshot_commands;
 pub mod state_directory;

@@ -40,8 +40,9 @@ include!(concat!(env!("OUT_DIR"), "/wire.rs"));
 /// Makes the call with this name and path, under the client's intent. Only a command line has `warn`: a node passes warnings on.
 pub(crate) async fn call<T>(
     client: &mut client::Grpc<T>,
-(intent, warn): (&mut Option<Intent>, Option<fn(&str)>),
-(name, path): (&'static str, &'static str),
+    intent: &mut Option<Intent>,
+    warn: Option<fn(&str)>,
+    (name, path): (&'static str, &'static str),
     mut request: Request<Bytes>,
 ) -> Result<Response<Bytes>, Status>
 where

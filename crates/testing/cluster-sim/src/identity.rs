@@ -161,7 +161,8 @@ pub(super) async fn discard_unknown_volumes(cluster: &Cluster) -> bool {
             // Its epochs begin again.
             cluster.records.borrow_mut().retain(|(id, _), _| *id != volume);
             cluster.oracle.forget_epochs(volume);
-            let delete = Command::DeleteVolume { name: label.name.clone(), force: false, deleted_unix_ms: 1 };
+            let delete =
+                Command::DeleteVolume { name: label.name.clone().into(), force: false, deleted_unix_ms: 1 };
             for command in [Command::AdoptVolume { volume, label, primary: name(node) }, delete] {
                 drop(incarnation.member.propose(command).await);
             }

@@ -58,7 +58,10 @@ pub(super) fn begin(cluster: &Cluster, volume: VolumeId, create: Command) -> Com
     cluster.source.numbers.replace(numbers);
     cluster.source.pause_us.set(500 << cluster.random.below(7));
     let Command::CreateVolume { name, .. } = create.clone() else { unreachable!() };
-    Command::Batch(vec![create, MigrationCommand::Set { volume: name, settings: settings(false) }.into()])
+    Command::Batch(vec![
+        create,
+        MigrationCommand::Set { volume: name.into(), settings: settings(false) }.into(),
+    ])
 }
 
 pub(super) fn settings(is_forced: bool) -> Box<MigrationSettings> {

@@ -63,7 +63,7 @@ impl ControlState {
             Command::RenameVolume { name, new_name } => self.rename_volume(&self.name_of(name)?, new_name),
             Command::DescribeVolume { volume, description, labels } => {
                 let volume = self.name_of(volume)?;
-let affected = Vec::from_iter(self.volume(&volume).map(|record| record.id));
+                let affected = Vec::from_iter(self.volume(&volume).map(|record| record.id));
                 self.noting_lost_policies(affected, |state| {
                     state.describe_volume(&volume, description, labels)
                 })
@@ -96,11 +96,16 @@ let affected = Vec::from_iter(self.volume(&volume).map(|record| record.id));
             Command::AddSnapshotSchedule { volume, schedule } => {
                 self.change_snapshot_schedules(&self.name_of(volume)?, |schedules| schedules.with(schedule))
             }
-            Command::RemoveSnapshotSchedule { volume, every_seconds } => {
-                self.change_snapshot_schedules(&self.name_of(volume)?, |schedules| schedules.without(every_seconds))
+            Command::RemoveSnapshotSchedule { volume, every_seconds } => self
+                .change_snapshot_schedules(&self.name_of(volume)?, |schedules| {
+                    schedules.without(every_seconds)
+                }),
+            Command::SetRetentionWindow { volume, seconds } => {
+                self.set_retention_window(&self.name_of(volume)?, seconds)
             }
-            Command::SetRetentionWindow { volume, seconds } => self.set_retention_window(&self.name_of(volume)?, seconds),
-            Command::SetVolumeLimits { volume, limits } => self.set_volume_limits(&self.name_of(volume)?, limits),
+            Command::SetVolumeLimits { volume, limits } => {
+                self.set_volume_limits(&self.name_of(volume)?, limits)
+            }
             Command::SetVolumeTier { volume, tier } => self.set_volume_tier(&self.name_of(volume)?, tier),
             Command::SetMaintenance { node, is_on } => self.set_maintenance(node, is_on),
             Command::SetPortals { node, portals } => self.set_portals(node, portals),
@@ -116,11 +121,17 @@ let affected = Vec::from_iter(self.volume(&volume).map(|record| record.id));
             Command::SetImport { volume, expected, import } => self.set_import(volume, expected, import),
             Command::ReserveVolumeIds { through } => Ok(self.reserve_volume_ids(through)),
             Command::RecordWatermarks { watermarks } => Ok(self.record_watermarks(watermarks)),
-            Command::AllowInitiator { volume, initiator } => self.allow_initiator(&self.name_of(volume)?, initiator, false),
-            Command::AllowReading { volume, initiator } => self.allow_initiator(&self.name_of(volume)?, initiator, true),
+            Command::AllowInitiator { volume, initiator } => {
+                self.allow_initiator(&self.name_of(volume)?, initiator, false)
+            }
+            Command::AllowReading { volume, initiator } => {
+                self.allow_initiator(&self.name_of(volume)?, initiator, true)
+            }
             Command::ExportSnapshot { volume } => self.export_snapshot(&self.name_of(volume)?),
             Command::AcceptSinglePath { host, is_accepted } => self.accept_single_path(host, is_accepted),
-            Command::DenyInitiator { volume, initiator } => self.deny_initiator(&self.name_of(volume)?, &initiator),
+            Command::DenyInitiator { volume, initiator } => {
+                self.deny_initiator(&self.name_of(volume)?, &initiator)
+            }
             Command::ChangeHostGroup { name, added, removed } => {
                 self.change_checked(|next| next.change_initiators_of_group(name, added, &removed))
             }
@@ -172,9 +183,9 @@ let affected = Vec::from_iter(self.volume(&volume).map(|record| record.id));
             Command::UseCode { user, step } => self.use_code(user, step),
             Command::SetRebalance { is_on } => Ok(Outcome::of_setting(&mut self.is_rebalancing, is_on)),
             Command::SetCompression { volume, is_on } => {
-let volume = volume.map(|key| self.name_of(key)).transpose()?;
-self.set_compression(volume.as_ref(), is_on)
-}
+                let volume = volume.map(|key| self.name_of(key)).transpose()?;
+                self.set_compression(volume.as_ref(), is_on)
+            }
             Command::Commit { revision, .. } if revision != self.revision => Err(Rejection::StalePlan),
             Command::Batch(commands) | Command::Commit { commands, .. } => {
                 self.apply_batch(incarnation, commands)

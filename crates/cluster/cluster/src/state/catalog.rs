@@ -236,7 +236,7 @@ impl Entry {
         let labels = revived.chain(self.labels.clone()).chain(surplus).collect();
         let description = Some(self.description.clone()).filter(|text| !text.is_empty());
         let key = state.key_as(record.id, name);
-let described = [
+        let described = [
             CatalogCommand::Name(record.id, name.clone()).into(),
             Command::DescribeVolume { volume: key.clone(), description, labels },
         ];

@@ -106,14 +106,14 @@ pub enum Command {
     },
     /// Changes a volume's size. The same size again changes nothing.
     ResizeVolume {
-name: VolumeKey,
+        name: VolumeKey,
         size_bytes: u64,
         /// Whether to allow shrinking, which loses data.
         may_shrink: bool,
     },
     /// Deletes and purges a volume.
     DeleteVolume {
-name: VolumeKey,
+        name: VolumeKey,
         /// Delete even if hosts have persistent registrations on it.
         force: bool,
         /// The time, in milliseconds since the Unix epoch.
@@ -121,7 +121,7 @@ name: VolumeKey,
     },
     /// Deletes a volume, but keeps it so that this can be undone.
     TrashVolume {
-name: VolumeKey,
+        name: VolumeKey,
         /// Delete even if hosts have persistent registrations on it.
         force: bool,
         /// The time, in milliseconds since the Unix epoch.
@@ -129,7 +129,7 @@ name: VolumeKey,
     },
     /// Restores a deleted volume that is still kept.
     UndeleteVolume {
-name: VolumeKey,
+        name: VolumeKey,
     },
     /// Purges a deleted volume and its clones. Idempotent.
     PurgeDeletedVolume {
@@ -140,7 +140,7 @@ name: VolumeKey,
     /// Deletes a volume although it may have clones.
     #[serde(rename(serialize = "delete_volume"))]
     DeferDeletion {
-name: VolumeKey,
+        name: VolumeKey,
         /// Delete even if hosts have persistent registrations on it.
         force: bool,
         /// Purge it as soon as no clone needs it. Its access list is cleared.
@@ -180,7 +180,7 @@ name: VolumeKey,
     },
     /// Renames a volume. Its target name stays.
     RenameVolume {
-name: VolumeKey,
+        name: VolumeKey,
         /// Its new name, which must be unused.
         new_name: VolumeName,
     },

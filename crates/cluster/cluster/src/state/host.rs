@@ -16,7 +16,7 @@ use super::lun::{LunChoice, SharedTarget};
 use super::portals::NodePortal;
 use super::rejection::Category;
 use super::{ControlState, Outcome, Rejection, VolumeKind, is_zero};
-use crate::name::{HostGroupName, HostName, InitiatorName, NodeName, VolumeName};
+use crate::name::{HostGroupName, HostName, InitiatorName, NodeName};
 
 /// A host or a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -221,7 +221,7 @@ impl ControlState {
             }
             HostCommand::Map { volume, owner, lun, is_read_only, force, keeps_formatting } => {
                 let volume = next.name_of(volume)?;
-let is_kept = keeps_formatting && next.is_formatting(&volume);
+                let is_kept = keeps_formatting && next.is_formatting(&volume);
                 next.allow_initiator(&volume, owner.clone(), is_read_only)?;
                 next.volume_mut(&volume)?.is_formatting |= is_kept;
                 next.map_lun(&volume, owner, lun, force)?;
@@ -229,10 +229,18 @@ let is_kept = keeps_formatting && next.is_formatting(&volume);
             }
             HostCommand::Release { volume, owner } => next.release_lun(&next.name_of(volume)?, &owner),
             HostCommand::ReleaseRetired { owner, luns } => next.release_retired(&owner, &luns),
-            HostCommand::CheckExclusive { volume, owner } => next.check_exclusive(&next.name_of(volume)?, &owner),
-            HostCommand::CheckReleased { volume, owner } => next.check_released(&next.name_of(volume)?, &owner),
-            HostCommand::SetFormatting { volume, owner } => next.set_formatting(&next.name_of(volume)?, owner.as_ref()),
-            HostCommand::SetProtocol { volume, is_nvme } => next.set_protocol(&next.name_of(volume)?, is_nvme),
+            HostCommand::CheckExclusive { volume, owner } => {
+                next.check_exclusive(&next.name_of(volume)?, &owner)
+            }
+            HostCommand::CheckReleased { volume, owner } => {
+                next.check_released(&next.name_of(volume)?, &owner)
+            }
+            HostCommand::SetFormatting { volume, owner } => {
+                next.set_formatting(&next.name_of(volume)?, owner.as_ref())
+            }
+            HostCommand::SetProtocol { volume, is_nvme } => {
+                next.set_protocol(&next.name_of(volume)?, is_nvme)
+            }
             HostCommand::SetNvmePortals { node, portals } => next.set_nvme_portals(node, portals),
             HostCommand::RestoreTarget { owner, target } => next.restore_target(owner, target),
         })

@@ -47,8 +47,8 @@ pub(super) enum Rule {
     FormerLabels,
     /// A record is stored in one piece ([`super::layout`]).
     OneRecord,
-/// A command names its volume by ID.
-CommandsById,
+    /// A command names its volume by ID.
+    CommandsById,
 }
 
 impl Rule {

@@ -395,7 +395,9 @@ impl ControlState {
     /// Returns whether anything has changed.
     pub(super) fn change_migration(&mut self, command: MigrationCommand) -> Result<bool, Rejection> {
         match command {
-            MigrationCommand::Set { volume, settings } => self.set_migration(self.name_of(volume)?, *settings),
+            MigrationCommand::Set { volume, settings } => {
+                self.set_migration(self.name_of(volume)?, *settings)
+            }
             MigrationCommand::Advance { volume, node, phase, position } => {
                 let is_due = self.migration_step(volume, &node).is_some_and(|(due, from)| {
                     due == phase && from.epoch == position.epoch && from.block <= position.block

@@ -77,10 +77,11 @@ fn a_restore_keeps_schedules_and_retention_windows() {
     use gemel_cluster::state::schedule::SnapshotSchedule;
     let (volume, mut state) = ("four".parse::<VolumeName>().unwrap(), state(NEWEST_FORMAT));
     let schedule = |every_seconds| Command::AddSnapshotSchedule {
-        volume: volume.clone(),
+        volume: volume.clone().into(),
         schedule: SnapshotSchedule { every_seconds, keep: 14, protect_seconds: every_seconds },
     };
-    let window = Command::SetRetentionWindow { volume: volume.clone(), seconds: RetentionSeconds::new(3600) };
+    let window =
+        Command::SetRetentionWindow { volume: volume.clone().into(), seconds: RetentionSeconds::new(3600) };
     for (index, command) in (2..).zip([schedule(3600), schedule(86_400), window]) {
         state.apply(index, command).unwrap();
     }
@@ -94,7 +95,7 @@ fn a_restore_keeps_schedules_and_retention_windows() {
 #[test]
 fn a_restore_keeps_tier_policies() {
     let (volume, mut state) = ("four".parse::<VolumeName>().unwrap(), state(NEWEST_FORMAT));
-    state.apply(2, Command::SetVolumeTier { volume: volume.clone(), tier: Tier::Fast }).unwrap();
+    state.apply(2, Command::SetVolumeTier { volume: volume.clone().into(), tier: Tier::Fast }).unwrap();
     let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
     let new = Backup::new(&state, Vec::new(), &authority).unwrap();
     // The fixture holds no key.
@@ -250,8 +251,12 @@ fn a_restore_keeps_target_names_labels_read_only_access_and_deletions() {
     let labels = [("owner".to_owned(), "radiology".to_owned())].into();
     let commands = [
         Command::RenameVolume { name: "four".parse().unwrap(), new_name: volume.clone() },
-        Command::DescribeVolume { volume: volume.clone(), description: Some("PACS".to_owned()), labels },
-        Command::AllowReading { volume: volume.clone(), initiator: HOST.parse().unwrap() },
+        Command::DescribeVolume {
+            volume: volume.clone().into(),
+            description: Some("PACS".to_owned()),
+            labels,
+        },
+        Command::AllowReading { volume: volume.clone().into(), initiator: HOST.parse().unwrap() },
         Command::AcceptSinglePath { host: HOST.parse().unwrap(), is_accepted: true },
         Command::TrashVolume { name: "passed-over-0".parse().unwrap(), force: false, deleted_unix_ms: 9 },
     ];
@@ -303,12 +308,12 @@ fn format_12_is_still_read_and_keeps_what_nothing_else_knows() {
 fn a_deleted_volume_is_restored_with_its_protocol_and_compression() {
     let (volume, mut state) = ("four".parse::<VolumeName>().unwrap(), state(NEWEST_FORMAT));
     let commands = [
-        Command::SetCompression { volume: Some(volume.clone()), is_on: true },
+        Command::SetCompression { volume: Some(volume.clone().into()), is_on: true },
         Command::Hosts(gemel_cluster::state::host::HostCommand::SetProtocol {
-            volume: volume.clone(),
+            volume: volume.clone().into(),
             is_nvme: true,
         }),
-        Command::TrashVolume { name: volume.clone(), force: false, deleted_unix_ms: 9 },
+        Command::TrashVolume { name: volume.clone().into(), force: false, deleted_unix_ms: 9 },
     ];
     state.apply(2, Command::Batch(commands.into())).unwrap();
     let backup = Backup::new(&state, Vec::new(), &Authority::create(ClusterUuid([5; 16])).unwrap()).unwrap();

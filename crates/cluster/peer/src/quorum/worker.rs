@@ -113,12 +113,6 @@ impl Worker {
             incarnation,
             epoch_reasons: Arc::default(),
         };
-        let member = crate::rotation::Member {
-            name: name.clone(),
-            cluster: settings.cluster_uuid,
-            directory: settings.tls_dir,
-        };
-        tokio::spawn(member.follow(handle.clone()));
         let own_key = (name, kind, keys.own_key().clone());
         let keys = keys.knowing(handle.watch());
         let connector =

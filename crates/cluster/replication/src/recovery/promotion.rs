@@ -90,7 +90,11 @@ pub(super) fn begin(
         }
         if selection.matches(&record.shown_labels()) {
             let labels = [(selection.key.clone(), String::new())].into();
-            commands.push(Command::DescribeVolume { volume: state.key_as(id, &volume), description: None, labels });
+            commands.push(Command::DescribeVolume {
+                volume: state.key_as(id, &volume),
+                description: None,
+                labels,
+            });
         }
         if let Some(own) = records.get_mut(&id).filter(|replication| replication.source().is_some()) {
             crate::roles::make_replica(own, now_ms);

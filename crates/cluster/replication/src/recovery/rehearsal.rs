@@ -135,7 +135,11 @@ pub fn make_way(
             && state.catalog_entry(own).is_some_and(|entry| selection.matches(&entry.labels))
         {
             let labels = [(selection.key.clone(), String::new())].into();
-commands.push(Command::DescribeVolume { volume: state.key_as(id, &volume), description: None, labels });
+            commands.push(Command::DescribeVolume {
+                volume: state.key_as(id, &volume),
+                description: None,
+                labels,
+            });
         }
     }
     commands.insert(0, Command::Replicate(ReplicationCommand::Swap(guard)));
@@ -150,7 +154,7 @@ pub fn withdrawal(state: &ControlState, labels: &BTreeSet<&str>) -> Vec<Command>
         let volume = aside(state, record.id, &with_ending(&record.name, ".rehearsal"));
         commands.push(Command::from(CatalogCommand::Name(record.id, volume.clone())));
         let volume = state.key_as(record.id, &volume);
-for initiator in record.access.iter().cloned() {
+        for initiator in record.access.iter().cloned() {
             commands.push(Command::DenyInitiator { volume: volume.clone(), initiator });
         }
         let mut labels =

@@ -467,8 +467,8 @@ fn invalid_settings_of_a_source_do_not_prevent_a_promotion() {
     let settings: gemel_cluster::state::catalog::DiskSettings = serde_json::from_str(text).unwrap();
     let record = third.0.volumes().next().unwrap();
     assert_eq!(
-        settings.commands(record, &record.name),
-        [Command::SetCompression { volume: Some(record.name.clone()), is_on: true }]
+        settings.commands(record, &record.name.clone().into()),
+        [Command::SetCompression { volume: Some(record.name.clone().into()), is_on: true }]
     );
 }
 

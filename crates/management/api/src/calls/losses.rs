@@ -1,6 +1,5 @@
 //! Which losses a caller may accept.
 
-
 use tonic::{Code, Status};
 
 use gemel_message::{Message, message};
@@ -27,12 +26,10 @@ fn destruction(plan: &Impact) -> Option<Message> {
     (plan.verdict == Verdict::Stops.name()).then(|| decode(&lost.message, &lost.message_text))
 }
 
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    
-    
+
     use gemel_rpc::management::Consequence;
 
     #[test]

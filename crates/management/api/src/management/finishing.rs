@@ -82,9 +82,11 @@ impl Finish<messages::AllowAccessResponse> for access::Allowed {
 impl Finish<messages::DenyAccessResponse> for access::Denied {
     async fn finish(self, service: &ManagementService) -> Result<messages::DenyAccessResponse, Status> {
         let state = service.control.core.state();
-if let Some(record) = state.volume_by_id(self.volume) && access::is_unused_export(&state, &record.name) {
-let name = record.name.to_string();
-let delete =
+        if let Some(record) = state.volume_by_id(self.volume)
+            && access::is_unused_export(&state, &record.name)
+        {
+            let name = record.name.to_string();
+            let delete =
                 messages::DeleteVolumeRequest { name, force: true, purge: true, ..Default::default() };
             service.delete_volume(Request::new(delete)).await?;
         }

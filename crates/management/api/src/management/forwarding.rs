@@ -61,16 +61,16 @@ impl ManagementService {
         F: Future<Output = Answer<C::Response>>,
     {
         let intent = request.extensions().get::<gemel_rpc::intent::Intent>().cloned();
-let (was_forwarded, message, mut tries) = (is_forwarded(&request), request.into_inner(), 0);
+        let (was_forwarded, message, mut tries) = (is_forwarded(&request), request.into_inner(), 0);
         loop {
             let other =
                 if was_forwarded { None } else { self.forwarding_client(node().await?, false).await? };
             tries += 1;
             let answered = match other {
                 Some(mut other) => {
-other.intent.clone_from(&intent);
-message.clone().forward(other).await
-}
+                    other.intent.clone_from(&intent);
+                    message.clone().forward(other).await
+                }
                 None => here(message.clone()).await,
             };
             match answered {

@@ -15,7 +15,6 @@ use gemel_plan::questions::SiteQuestion;
 use gemel_rpc::intent::{self, Intent};
 use std::time::{Duration, Instant};
 
-
 /// An extension of a request that creates this host or group for the caller's scope.
 #[derive(Clone)]
 pub(crate) struct NewEntry(pub gemel_cluster::state::access::AllowedInitiator);
@@ -88,8 +87,8 @@ where
     };
     let (facts, site) = (|| service.facts().boxed(), |question: SiteQuestion| question.put_to(service));
     let review = (intent.is_some() || is_dry_run).then_some(Review { is_dry_run, claims, facts: &facts });
-let terms = Terms { caller, is_ordered: C::IS_ORDERED, site: Some(&site), review };
-    
+    let terms = Terms { caller, is_ordered: C::IS_ORDERED, site: Some(&site), review };
+
     let (plan, outcome) = match service.control.commits.run(&terms, planner).await {
         // It may repeat a removal that was not confirmed.
         Err(refusal @ Refusal::NotFound(_)) if C::CHANGES_ACCESS && !is_dry_run => {
@@ -108,9 +107,7 @@ let terms = Terms { caller, is_ordered: C::IS_ORDERED, site: Some(&site), review
         if C::CHANGES_ACCESS {
             service.confirm_access().await?;
         }
-        outcome.finish(service).boxed()
-            .await
-            .and_then(|response| shortfall.map(|()| response))?
+        outcome.finish(service).boxed().await.and_then(|response| shortfall.map(|()| response))?
     });
     match (response.get_mut() as &mut dyn Any).downcast_mut() {
         Some(description) => *description = plan.description(is_dry_run),
@@ -136,7 +133,8 @@ fn caller_of<T>(request: &Request<T>) -> Caller {
         scope: request.extensions().get::<Scope>().cloned().or_else(|| forwarded_scope(request)),
         is_forwarded: is_forwarded(request),
         needs_user: matches!(way, Some(CallSource::Console | CallSource::Script)),
-        accepts_loss: accepts_loss(request.extensions().get()), }
+        accepts_loss: accepts_loss(request.extensions().get()),
+    }
 }
 
 impl ManagementService {
@@ -150,10 +148,14 @@ impl ManagementService {
     }
 
     /// Plans the import that `first` begins, and commits that unless this is a dry run. Returns whether it resumes one.
-    pub(crate) async fn plan_import(&self, first: &messages::WriteVolumeRequest, intent: Option<&Intent>) -> Result<bool, Status> {
+    pub(crate) async fn plan_import(
+        &self,
+        first: &messages::WriteVolumeRequest,
+        intent: Option<&Intent>,
+    ) -> Result<bool, Status> {
         let caller = Caller { accepts_loss: accepts_loss(intent), ..Caller::NODE };
-let (is_dry_run, began) = (intent.is_some_and(|intent| intent.is_dry_run), Instant::now());
-let (facts, site) = (|| self.facts().boxed(), |question: SiteQuestion| question.put_to(self));
+        let (is_dry_run, began) = (intent.is_some_and(|intent| intent.is_dry_run), Instant::now());
+        let (facts, site) = (|| self.facts().boxed(), |question: SiteQuestion| question.put_to(self));
         let review = Some(Review { is_dry_run, claims: Vec::new(), facts: &facts });
         let terms = Terms { caller: &caller, is_ordered: false, site: Some(&site), review };
         let planner = |plan: &mut Plan| {
@@ -185,7 +187,8 @@ let (facts, site) = (|| self.facts().boxed(), |question: SiteQuestion| question.
     }
 }
 
-fn accepts_loss(intent: Option<&Intent>) -> bool { intent.is_none_or(|intent| intent.accepts_loss)
+fn accepts_loss(intent: Option<&Intent>) -> bool {
+    intent.is_none_or(|intent| intent.accepts_loss)
 }
 
 /// How long an import waits for compression to free the space for undoing it.

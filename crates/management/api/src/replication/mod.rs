@@ -59,7 +59,7 @@ async fn work(
     let control = service.control.clone();
     let activities = control.remotes.replication_activities();
     let site = NodeSite { links: Links::new(control.clone(), listen, jobs), control, service };
-    let runtime = Rc::new(gemel_node::runtime::ThreadRuntime);
+    let runtime = Rc::new(gemel_peer::runtime::ThreadRuntime);
     let replicator = Replicator::new(site, runtime, Duration::from_secs(1), activities);
     spawn_local(replicator.clone().run());
     spawn_local(Links::run(replicator.clone()));

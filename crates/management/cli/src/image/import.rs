@@ -164,7 +164,9 @@ pub async fn import(client: &mut Client, output: Output, arguments: ImportArgume
 }
 
 /// Opens the image, and imports it over one stream.
-async fn attempt(client: &mut Client, output: Output,
+async fn attempt(
+    client: &mut Client,
+    output: Output,
     arguments: &ImportArguments,
     attempts: &mut Attempts,
 ) -> Result<Imported, CliError> {

@@ -125,7 +125,8 @@ async fn carry_out(
     let options =
         call_options(route).into_iter().map(|name| Ok((name, take_switch(name, &mut fields, &mut body)?)));
     let options: Vec<_> = options.collect::<Result<_, Message>>().map_err(invalid)?;
-    let (is_dry_run, accepts_loss) = (options.contains(&(DRY_RUN, true)), options.contains(&(ACCEPT_LOSS, true)));
+    let (is_dry_run, accepts_loss) =
+        (options.contains(&(DRY_RUN, true)), options.contains(&(ACCEPT_LOSS, true)));
     let caller = (actor, &Intent { is_dry_run, accepts_loss, revision, ..Intent::default() });
     let answered = match put_back::PutBack::recognize(route, &body) {
         Some(put_back) => Box::pin(put_back.apply(console, caller, fields, body)).await.map(Some),
@@ -136,7 +137,10 @@ async fn carry_out(
 
 /// Makes the call of a route. `None` if the item that it selects does not exist.
 async fn call(
-    console: &Console, (actor, intent): (&Actor, &Intent), route: &Route, mut fields: Texts,
+    console: &Console,
+    (actor, intent): (&Actor, &Intent),
+    route: &Route,
+    mut fields: Texts,
     body: Map<String, Value>,
 ) -> Result<Option<Value>, Status> {
     let selection = Selection::take(route, &mut fields).map_err(invalid)?;

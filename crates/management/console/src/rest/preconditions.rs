@@ -50,11 +50,18 @@ pub async fn check(
     let turn = TURN.lock().await;
     console.calls.refresh().await?;
     let revision = console.control.core.state().revision();
-    let current =
-        match call(console, actor, get, fields[..get.parameters().count()].to_vec(), Map::new()).await {
-            Err(refusal) if refusal.code() == Code::NotFound => None,
-            current => current?.map(|object| tag(route, &object)),
-        };
+    let current = match call(
+        console,
+        (actor, &Default::default()),
+        get,
+        fields[..get.parameters().count()].to_vec(),
+        Map::new(),
+    )
+    .await
+    {
+        Err(refusal) if refusal.code() == Code::NotFound => None,
+        current => current?.map(|object| tag(route, &object)),
+    };
     let is_current = |given: &str| match &current {
         Some(own) => {
             given == "*" || own.as_ref().is_some_and(|tag| tag.trim_matches('"') == given.trim_matches('"'))

@@ -38,7 +38,8 @@ impl PutBack {
     pub async fn apply(
         &self,
         console: &Console,
-        (actor, intent): (&Actor, &Intent), fields: Texts,
+        (actor, intent): (&Actor, &Intent),
+        fields: Texts,
         wanted: Map<String, Value>,
     ) -> Result<Value, Status> {
         let path = fields[..self.get.parameters().count()].to_vec();
@@ -60,7 +61,8 @@ impl PutBack {
         let answer = call(console, (actor, intent), self.put, fields.clone(), request).await;
         // The first call has changed the revision.
         let later = Intent { revision: None, ..intent.clone() };
-        let attach = |request| console.calls.call_with(later.clone(), actor.clone(), "attach_policy", request);
+        let attach =
+            |request| console.calls.call_with(later.clone(), actor.clone(), "attach_policy", request);
         if intent.is_dry_run {
             let mut plans = vec![plan_of(answer)?];
             // Attaching needs the policy, which the first call would only create.
@@ -73,9 +75,7 @@ impl PutBack {
         // The object shows the longest window, which may have been that of a policy that the volume has just left.
         if self.put.call == "set_volume" && answer[WINDOW].as_u64() < wanted[WINDOW].as_u64() {
             let own = Map::from_iter([(WINDOW.to_owned(), wanted[WINDOW].clone())]);
-            answer = call(console, (actor, &later), self.put, fields, own)
-                .await?
-                .unwrap_or_default();
+            answer = call(console, (actor, &later), self.put, fields, own).await?.unwrap_or_default();
         }
         for request in attachments {
             match attach(request).await {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::Refusal;
 use super::core::Core;
 use super::secrets::Secrets;
-use crate::disk_errors::DiskErrors;
+use crate::disk_records::DiskRecords;
 use crate::opaque::Opaque;
 use gemel_base::sync::Mutex;
 use gemel_base::units::VolumeId;
@@ -16,6 +16,7 @@ use gemel_cluster::state::ControlState;
 use gemel_message::message;
 use gemel_model::space::{copying_floor, floor, unused_reservations};
 use gemel_node::disks::ScrubProgress;
+use gemel_node::engine::Recount;
 use gemel_node::engine::{
     AccessRules, ChapRule, EngineError, EngineHandle, EngineReport, PoolReport, Reply, Request,
 };
@@ -37,7 +38,7 @@ pub struct DataPlane {
     /// The unused reservations in that report, except those of volumes that a background copy fills.
     reserved_bytes: Opaque<Mutex<u64>>,
     is_stopping: AtomicBool,
-    pub(crate) disk_errors: DiskErrors,
+    pub(crate) disk_records: DiskRecords,
 }
 
 impl DataPlane {
@@ -50,7 +51,7 @@ impl DataPlane {
             pool: Mutex::default().into(),
             reserved_bytes: Mutex::default().into(),
             is_stopping: AtomicBool::new(false),
-            disk_errors: DiskErrors::load(core.records.path()),
+            disk_records: DiskRecords::load(core.records.path()),
         }
     }
 
@@ -92,7 +93,7 @@ impl DataPlane {
         let mut report = self.raw_report(ReportScope::All).await?;
         self.hide_deleted(&mut report);
         self.note_reservations(&report);
-        self.disk_errors.add_earlier(&mut report.pool.disks);
+        self.disk_records.complete(&mut report.pool.disks);
         if let Some(disk) =
             report.pool.disks.iter().find(|disk| disk.state == gemel_node::engine::DiskState::Rebuilding)
         {
@@ -264,12 +265,17 @@ impl DataPlane {
 
     /// By how much the counts of used space may be too high. `None` until a recount, which this starts, has ended.
     pub(super) async fn overcount_bytes(&self) -> Option<u64> {
-        self.ask(|reply| Request::Recount(false, reply)).await.ok().flatten()
+        self.recount(Recount::Bound).await.ok()?.overcount_bytes
+    }
+
+    async fn recount(&self, recount: Recount) -> Result<gemel_node::engine::Room, EngineError> {
+        self.ask(|reply| Request::Room(RoomQuery { recount: Some(recount), ..RoomQuery::default() }, reply))
+            .await
     }
 
     /// What the pool lacks to have `free_bytes` free, beyond what compression is about to free.
     pub(super) async fn shortage_bytes(&self, free_bytes: u64) -> u64 {
-        let query = RoomQuery { wanted_bytes: free_bytes, relieved: None };
+        let query = RoomQuery { wanted_bytes: free_bytes, ..RoomQuery::default() };
         self.ask(|reply| Request::Room(query, reply)).await.map_or(0, |room| room.shortage_bytes)
     }
 
@@ -282,7 +288,7 @@ impl DataPlane {
 
     /// Has the pool recount its space. A failure is only logged.
     pub async fn recount_space(&self) {
-        if let Err(error) = self.ask(|reply| Request::Recount(true, reply)).await {
+        if let Err(error) = self.recount(Recount::Exact).await {
             tracing::debug!(%error, "cannot recount the pool's space");
         }
     }

@@ -51,8 +51,8 @@ impl PoolInventory {
             let Some(record) = record.filter(|record| record.compress.is_none()) else {
                 continue;
             };
-            let commands = [true, false]
-                .map(|is_on| Command::SetCompression { volume: Some(state.key(record)), is_on });
+            let commands =
+                [true, false].map(|is_on| Command::SetCompression { volume: Some(state.key(record)), is_on });
             if let Err(error) = self.core.apply_together(commands.into()).await {
                 tracing::warn!(volume = %record.name, %error, "cannot record that the volume has compressed data");
             }

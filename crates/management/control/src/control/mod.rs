@@ -7,7 +7,6 @@
 //!
 //! A service's plain mutexes exist because calls are tasks that may move between threads. None is held across a wait.
 
-mod background;
 mod commit;
 mod core;
 mod data_plane;
@@ -29,9 +28,11 @@ mod refusal;
 mod remotes;
 mod requests;
 mod retention;
+mod runner;
 pub mod scopes;
 mod secrets;
 mod snapshots;
+mod steps;
 #[cfg(test)]
 mod tests;
 mod users;

@@ -57,21 +57,6 @@ fn create_data() -> Command {
 }
 
 #[test]
-fn a_device_of_unknown_health_raises_a_notice_and_a_file_does_not() {
-    use crate::disk_health::Health::{File, Unknown};
-    let place = tempfile::tempdir().unwrap();
-    let (control, _requests, _writer, _runtime) = node(place.path());
-    let notice_for = |health| {
-        control.disks.set_disk_health([("/dev/x".to_owned(), health)].into());
-        assert!(control.monitor.status_by(Arc::default()).attention.is_empty());
-        control.monitor.notices().into_iter().find(|notice| notice.kind == Kind::DiskHealthUnknown.name())
-    };
-    let notice = notice_for(Unknown("no SMART".into())).unwrap();
-    assert!(notice.message.contains("/dev/x") && notice.action.contains("smartmontools"));
-    assert!(notice_for(File).is_none());
-}
-
-#[test]
 fn a_status_does_not_wait_for_a_data_thread_that_hangs() {
     let place = tempfile::tempdir().unwrap();
     let (control, mut requests, _writer, runtime) = node(place.path());

@@ -69,10 +69,7 @@ impl Facts {
 
     fn failing_disk(&self, disk: &DiskReport) -> Option<Attention> {
         let (pool, id) = (&self.own.report.pool, &disk.id);
-        let is_out = matches!(disk.state, DiskState::Failed | DiskState::Missing);
-        let Health::Failing(detail) = self.own.disk_health.get(&disk.path).filter(|_| !is_out)? else {
-            return None;
-        };
+        let detail = disk.failing()?;
         let is_being_replaced = pool.disks.iter().any(|new| {
             new.state == DiskState::Rebuilding && replaced_by(pool, new).is_some_and(|old| old.id == disk.id)
         });
@@ -102,8 +99,8 @@ impl Facts {
 
     /// Only a notice, because a virtual disk never has health data.
     pub(super) fn unknown_health(&self) -> Option<Attention> {
-        let unknown = self.own.disk_health.iter().filter_map(|(path, health)| match health {
-            Health::Unknown(cause) => Some((path.as_str(), cause)),
+        let unknown = self.own.report.pool.disks.iter().filter_map(|disk| match &disk.health {
+            Some(Health::Unknown(cause)) => Some((disk.path.as_str(), cause)),
             _ => None,
         });
         let (node, (paths, causes)): (_, (Vec<_>, Vec<_>)) = (&self.node, unknown.unzip());

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use gemel_cluster::state::Rejection;
 use super::{check_duplicates, check_widening};
 use crate::volumes::identity;
 use crate::{Plan, Planner, Refusal};
@@ -23,7 +22,8 @@ use gemel_rpc::management as messages;
 use gemel_scsi::reservation::PersistedReservations;
 
 /// An entry of an access list. It is read after the commit, on which the name of a new subsystem depends.
-pub struct Allowed { volume: VolumeId,
+pub struct Allowed {
+    volume: VolumeId,
     initiator: AllowedInitiator,
     /// A new export, which has to be served first.
     pub export: Option<VolumeId>,
@@ -94,14 +94,15 @@ impl Allowed {
     /// # Errors
     /// If the entry has been removed again.
     pub fn response(&self, state: &ControlState) -> Result<messages::AllowAccessResponse, Refusal> {
-        let wwid = state.volume_by_id(self.volume).map(|record| identity(state, record).wwid).unwrap_or_default();
+        let wwid =
+            state.volume_by_id(self.volume).map(|record| identity(state, record).wwid).unwrap_or_default();
         let messages::AccessEntry { volume, target, lun, read_only, .. } = self.entry(state)?;
         Ok(messages::AllowAccessResponse { volume, target, wwid, lun, read_only })
     }
 
     fn entry(&self, state: &ControlState) -> Result<messages::AccessEntry, Refusal> {
         let record = state.volume_by_id(self.volume).ok_or(Rejection::NoSuchVolumeId(self.volume))?;
-let (volume, initiator) = (&record.name, &self.initiator);
+        let (volume, initiator) = (&record.name, &self.initiator);
         let found =
             list(state, volume.as_str())?.into_iter().find(|entry| entry.initiator == initiator.to_string());
         found.ok_or_else(|| Refusal::NotFound(message!("access-entry-not-found", initiator, volume)))
@@ -123,7 +124,9 @@ impl Planner for messages::DenyAccessRequest {
         // Linux keeps a namespace, with its queued writes, while one of its paths is down. Only the host can tell that it is gone.
         let members = before.members(&initiator);
         let command = match self.release_lun && !members.iter().any(|name| is_nqn(name.as_str())) {
-            true => Command::Hosts(HostCommand::Release { volume: plan.key(&volume)?, owner: initiator.clone() }),
+            true => {
+                Command::Hosts(HostCommand::Release { volume: plan.key(&volume)?, owner: initiator.clone() })
+            }
             false => Command::DenyInitiator { volume: plan.key(&volume)?, initiator: initiator.clone() },
         };
         if !plan.apply(command)? {
@@ -133,7 +136,10 @@ impl Planner for messages::DenyAccessRequest {
         plan.log("access-denied", message!("access-removed", initiator, volume));
         let after = plan.state();
         let others = covering(&after, volume.as_str(), &initiator).into_iter().map(|entry| entry.initiator);
-        Ok(Denied { response: messages::DenyAccessResponse { still_allowed_by: others.collect() }, volume: plan.volume(volume.as_str())?.id })
+        Ok(Denied {
+            response: messages::DenyAccessResponse { still_allowed_by: others.collect() },
+            volume: plan.volume(volume.as_str())?.id,
+        })
     }
 }
 
@@ -282,7 +288,11 @@ fn protocol_for(
 }
 
 /// The command that changes a volume's protocol. Hosts of the new one could not remove the registrations of the old.
-pub(crate) fn set_protocol(state: &ControlState, record: &VolumeRecord, is_nvme: bool) -> Result<HostCommand, Refusal> {
+pub(crate) fn set_protocol(
+    state: &ControlState,
+    record: &VolumeRecord,
+    is_nvme: bool,
+) -> Result<HostCommand, Refusal> {
     let (saved, volume) =
         (serde_json::from_slice::<PersistedReservations>(&record.reservations.encoded), record.name.clone());
     match saved.is_ok_and(|saved| !saved.registrations.is_empty()) {

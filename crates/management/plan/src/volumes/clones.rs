@@ -66,7 +66,11 @@ impl Planner for CloneVolumeRequest {
         let start = Start { origin: &origin, epoch: origin.epoch, version, name: snapshot.clone() };
         let id = add(plan, start, &name, (None, &self.labels))?;
         if size_bytes > origin.size_bytes {
-            plan.state_after(&Command::ResizeVolume { name: plan.key(&name)?, size_bytes, may_shrink: false })?;
+            plan.state_after(&Command::ResizeVolume {
+                name: plan.key(&name)?,
+                size_bytes,
+                may_shrink: false,
+            })?;
         }
         plan.log("volume-created", message!("volume-cloned", clone = name, volume, snapshot))
             .with("volume", name);

@@ -83,7 +83,7 @@ pub fn delete(
     let needed_by =
         request.deferred.then(|| Some(plan.state().descendant_in_use(id)?.name.to_string())).flatten();
     let (volume, size, name) = (&record.name, show_size(record.size_bytes), plan.key(&name)?);
-plan.apply(match (needed_by.is_some() || protected_until_ms.is_some(), is_kept) {
+    plan.apply(match (needed_by.is_some() || protected_until_ms.is_some(), is_kept) {
         (true, _) => Command::DeferDeletion { name, force, purge: request.purge, deleted_unix_ms },
         (false, true) => Command::TrashVolume { name, force, deleted_unix_ms },
         (false, false) => Command::DeleteVolume { name, force, deleted_unix_ms },

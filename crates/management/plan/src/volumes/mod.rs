@@ -123,7 +123,7 @@ impl Planner for messages::RenameVolumeRequest {
         let new_name: VolumeName = self.new_name.parse()?;
         let record = plan.served_volume(&self.name)?;
         let name = plan.key(&record.name)?;
-plan.state().check_act(&record, Act::Rename)?;
+        plan.state().check_act(&record, Act::Rename)?;
         if take_name(plan, &new_name, Command::RenameVolume { name, new_name: new_name.clone() })? {
             let message = message!("volume-renamed", volume = record.name, new_name);
             plan.log("volume-renamed", message).with("volume", new_name);
@@ -140,9 +140,10 @@ impl Planner for messages::UndeleteVolumeRequest {
     fn plan(&self, plan: &mut Plan) -> Result<VolumeId, Refusal> {
         let volume: VolumeName = self.name.parse()?;
         let state = plan.state();
-// The command refuses a name that no deleted volume has.
-let key = state.deleted_volume(&volume).map_or_else(|| volume.clone().into(), |record| state.key(record));
-plan.apply(Command::UndeleteVolume { name: key.clone() })?;
+        // The command refuses a name that no deleted volume has.
+        let key =
+            state.deleted_volume(&volume).map_or_else(|| volume.clone().into(), |record| state.key(record));
+        plan.apply(Command::UndeleteVolume { name: key.clone() })?;
         let record = plan.volume(&self.name)?;
         if record.is_retired() {
             let labels = [(RETIRED_LABEL.to_owned(), String::new())].into();
@@ -203,9 +204,10 @@ impl Planner for messages::SetFormattingRequest {
             Some(messages::Allocation { blank: false, .. }) => {
                 return Err(Refusal::Impossible(message!("volume-not-blank", volume)));
             }
-            _ => drop(
-                plan.apply(Command::Hosts(HostCommand::SetFormatting { volume: plan.key(&volume)?, owner }))?,
-            ),
+            _ => {
+                let volume = plan.key(&volume)?;
+                plan.apply(Command::Hosts(HostCommand::SetFormatting { volume, owner }))?;
+            }
         }
         Ok(Formatted(volume))
     }

@@ -62,7 +62,11 @@ impl Planner for messages::ForcePrimaryRequest {
             if let Some(size_bytes) =
                 copies.values().map(|copy| copy.size_bytes).max().filter(|size| *size > record.size_bytes)
             {
-                plan.apply(Command::ResizeVolume { name: plan.key(&volume)?, size_bytes, may_shrink: false })?;
+                plan.apply(Command::ResizeVolume {
+                    name: plan.key(&volume)?,
+                    size_bytes,
+                    may_shrink: false,
+                })?;
             }
             plan.apply(Command::ForceRecovery { volume: record.id, node })?;
             return Ok(Forced { volume: record.id, epoch: None });

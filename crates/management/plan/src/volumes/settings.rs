@@ -99,7 +99,8 @@ fn commands(
     record: &VolumeRecord,
     request: &SetVolumeRequest,
 ) -> Result<Vec<Command>, Refusal> {
-    let (state, volume) = (plan.state(), || state.key(record));
+    let state = plan.state();
+    let volume = || state.key(record);
     let limits = requested_limits(request, record.limits)?;
     if limits.reserved_bytes > record.limits.reserved_bytes {
         check_reservation(plan, record, limits)?;

@@ -19,6 +19,7 @@ use gemel_disk::encrypted::record::DATA_START;
 use gemel_disk::{Disk, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::DiskChange;
+use gemel_node::disks::Upkeep;
 use gemel_node::engine::EngineError;
 use gemel_store::Store;
 
@@ -42,17 +43,26 @@ impl DiskPool {
                 self.cancel_replacement(&disk).await
             }
             DiskChange::Replace { disk, path, force } => self.replace(disk.as_deref(), path, force).await,
-            DiskChange::AddSpare(path) => self.add_spare(path).await,
-            DiskChange::RemoveSpare(path) => self.remove_spare(&path).await,
-            DiskChange::SetPriority(priority) => {
+            DiskChange::Spare { path, is_kept: true } => self.add_spare(path).await,
+            DiskChange::Spare { path, is_kept: false } => self.remove_spare(&path).await,
+        }
+    }
+
+    pub(super) async fn change_upkeep(&self, change: Upkeep) -> Result<(), EngineError> {
+        match change {
+            Upkeep::Compress => {
+                self.store.begin_compressing();
+                Ok(())
+            }
+            Upkeep::RebuildPriority(priority) => {
                 self.store.set_rebuild_priority(priority);
                 self.registry
                     .change(|pages| pages.rebuild_priority = priority)
                     .await
                     .map_err(EngineError::Failed)
             }
-            DiskChange::StartScrub => self.scrubber.start().await.map_err(EngineError::Failed),
-            DiskChange::StopScrub => self.scrubber.stop().await.map_err(EngineError::Failed),
+            Upkeep::Scrub(true) => self.scrubber.start().await.map_err(EngineError::Failed),
+            Upkeep::Scrub(false) => self.scrubber.stop().await.map_err(EngineError::Failed),
         }
     }
 
@@ -82,11 +92,11 @@ impl DiskPool {
                 self.refuse_needed(path, own.filter(|_| slot.is_some() && !*force), slot)?;
                 if tier.is_some() || is_former { Ok(()) } else { Err(no_slot()) }
             }
-            DiskChange::AddSpare(path) => {
+            DiskChange::Spare { path, is_kept: true } => {
                 let (_, own) = self.check_offered(path, None, false).await?;
                 self.refuse_needed(path, own, own)
             }
-            DiskChange::RemoveSpare(path) => self.check_spare(path),
+            DiskChange::Spare { path, is_kept: false } => self.check_spare(path),
             _ => Ok(()),
         }
     }

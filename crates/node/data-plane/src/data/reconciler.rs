@@ -65,7 +65,8 @@ impl Reconciler {
 
 impl DataThread {
     pub(super) fn follow(self: &Rc<Self>, following: Following, mut reply: Reply<VolumeFailures>) {
-        let Following { state, chap, sources, repairable, labelled, awaits_pool, usable } = following;
+        let Following { state, chap, sources, repairable, dispensable, labelled, awaits_pool, usable } =
+            following;
         self.follower.follow(&state);
         chap.into_iter().for_each(|source| self.follower.set_chap_source(source));
         for (id, source) in sources {
@@ -80,6 +81,9 @@ impl DataThread {
             let stored = async {
                 if awaits_pool {
                     thread.reconcile().await?;
+                }
+                if let Some(id) = dispensable {
+                    thread.free_replica(id).await?;
                 }
                 thread.follower.settle(&labelled).await
             };
@@ -206,7 +210,7 @@ impl DataThread {
         Ok(())
     }
 
-    pub(super) async fn free_replica(&self, id: VolumeId) -> Result<(), EngineError> {
+    async fn free_replica(&self, id: VolumeId) -> Result<(), EngineError> {
         self.volumes.until_not_mirrored(id).await?;
         self.close_and_free(id).await?;
         self.pool.store().release_id(id).await.map_err(|error| EngineError::Failed(error.to_message()))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::DataThread;
 use gemel_base::units::VolumeId;
 use gemel_message::{Message, ToMessage, argument};
-use gemel_node::engine::{EngineError, EngineReport, Reply, ReportScope, Request, Room, RoomQuery};
+use gemel_node::engine::{EngineError, EngineReport, Recount, Reply, ReportScope, Request, Room, RoomQuery};
 use gemel_node::sessions::SessionsReport;
 use gemel_pair::ForceRefused;
 
@@ -15,9 +15,8 @@ impl DataThread {
         match request {
             Request::Follow(following, reply) => self.follow(following, reply),
             Request::Report(scope, reply) => answer(reply, Box::new(self.report(scope))),
-            Request::Sessions(false, reply) => answer(reply, self.server.sessions()),
-            Request::Sessions(true, reply) => {
-                answer(reply, SessionsReport { load: self.server.take_load(), ..Default::default() })
+            Request::Room(query, reply) if let Some(recount) = query.recount => {
+                self.spawn(reply, async move |thread| thread.recount(recount, query).await);
             }
             Request::Room(query, reply) => answer(reply, self.room(query)),
             Request::ListSnapshots(id, timeout, reply) => {
@@ -69,9 +68,6 @@ impl DataThread {
             Request::RollBackGroup(id, now_ms, reply) => {
                 self.spawn(reply, async move |thread| Ok(thread.advance_rollback(id, now_ms).await));
             }
-            Request::FreeReplica(id, reply) => {
-                self.spawn(reply, async move |thread| thread.free_replica(id).await)
-            }
             Request::ChangePrimary(id, reason, reply) => {
                 self.spawn(reply, async move |thread| thread.change_primary(id, reason).await);
             }
@@ -90,19 +86,9 @@ impl DataThread {
             Request::ShrinkPool(slots, is_dry_run, reply) => {
                 self.spawn_in_turn(reply, async move |thread| thread.pool.shrink(&slots, is_dry_run).await);
             }
-            Request::Compress(reply) => {
-                self.pool.store().begin_compressing();
-                answer(reply, ());
+            Request::Upkeep(change, reply) => {
+                self.spawn_in_turn(reply, async move |thread| thread.pool.change_upkeep(change).await);
             }
-            Request::Recount(is_exact, reply) => self.spawn(reply, async move |thread| {
-                let store = thread.pool.store();
-                match is_exact {
-                    true => {
-                        store.merge_map().await.map(|()| Some(0)).map_err(|error| error.to_message().into())
-                    }
-                    false => Ok(store.overcount_bytes().await),
-                }
-            }),
             Request::Stop(how_long, reply) => {
                 if let Some((mirrored, how_long)) = self.mirrored.as_ref().zip(how_long) {
                     mirrored.node().stop_on_purpose(how_long);
@@ -134,6 +120,15 @@ impl DataThread {
     }
 
     fn report(&self, scope: ReportScope) -> EngineReport {
+        let hosts = match scope {
+            ReportScope::Sessions => self.server.sessions(),
+            ReportScope::Load => SessionsReport { load: self.server.take_load(), ..Default::default() },
+            _ => return self.report_pool_and_volumes(scope),
+        };
+        EngineReport { hosts, ..EngineReport::default() }
+    }
+
+    fn report_pool_and_volumes(&self, scope: ReportScope) -> EngineReport {
         let mut report = EngineReport {
             engine: self.engine,
             volumes: self.volumes.report(scope),
@@ -159,12 +154,24 @@ impl DataThread {
         report
     }
 
-    fn room(&self, RoomQuery { wanted_bytes, relieved }: RoomQuery) -> Room {
+    async fn recount(&self, recount: Recount, query: RoomQuery) -> Result<Room, EngineError> {
+        let store = self.pool.store();
+        let overcount_bytes = match recount {
+            Recount::Bound => store.overcount_bytes().await,
+            Recount::Exact => {
+                store.merge_map().await.map(|()| Some(0)).map_err(|error| error.to_message())?
+            }
+        };
+        Ok(Room { overcount_bytes, ..self.room(query) })
+    }
+
+    fn room(&self, RoomQuery { wanted_bytes, relieved, .. }: RoomQuery) -> Room {
         let store = self.pool.store();
         Room {
             headroom: store.room(),
             shortage_bytes: if wanted_bytes > 0 { store.shortage_bytes(wanted_bytes) } else { 0 },
             is_starved: relieved.is_some_and(|id| self.device(id).is_ok_and(|volume| volume.poll_starved())),
+            overcount_bytes: None,
         }
     }
 

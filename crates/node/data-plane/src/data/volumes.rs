@@ -361,7 +361,7 @@ impl Volumes {
             }
         };
         match scope {
-            ReportScope::None => Vec::new(),
+            ReportScope::None | ReportScope::Sessions | ReportScope::Load => Vec::new(),
             ReportScope::One(id) => self.get(id).iter().map(report).collect(),
             ReportScope::All => self.served.borrow().values().map(report).collect(),
         }

@@ -41,7 +41,7 @@ struct Latency {
 }
 
 impl DiskBehaviour {
-    /// Records the disks' counters. Returns the failing disks by path, each with the reason.
+    /// Records the disks' counters. Returns the failing disks by ID, each with the reason.
     pub fn observe(&mut self, now: Instant, disks: &[DiskReport]) -> BTreeMap<String, Message> {
         let members: Vec<&DiskReport> = disks.iter().filter(|disk| disk.state == DiskState::Ok).collect();
         self.disks.retain(|id, _| disks.iter().any(|disk| disk.id == *id));
@@ -70,7 +70,7 @@ impl DiskBehaviour {
                 }
             }
             if let Some(reason) = record.failure_reason() {
-                blamed.insert(disk.path.clone(), reason);
+                blamed.insert(disk.id.clone(), reason);
             }
         }
         blamed
@@ -178,11 +178,7 @@ mod tests {
 
     impl Pool {
         fn new() -> Self {
-            let disk = |n: u64| DiskReport {
-                id: format!("id{n}"),
-                path: format!("disk{n}"),
-                ..DiskReport::default()
-            };
+            let disk = |n: u64| DiskReport { id: format!("disk{n}"), ..DiskReport::default() };
             Self { now: Instant::now(), conduct: DiskBehaviour::default(), disks: (0..3).map(disk).collect() }
         }
 
@@ -259,7 +255,7 @@ mod tests {
         assert_eq!(minutes(&mut pool, 1), Some(vec![blamed.to_owned()]));
         assert_eq!(minutes(&mut pool, 23 * 60), Some(vec![blamed.to_owned()]));
         assert_eq!(minutes(&mut pool, 2 * 60), Some(vec![]));
-        assert!(pool.conduct.disks["id2"].errors.len() < 200, "bounded");
+        assert!(pool.conduct.disks["disk2"].errors.len() < 200, "bounded");
         // The disk has been replaced.
         pool.disks[2].errors[0] = 0;
         assert_eq!(minutes(&mut pool, 1), Some(vec![]));

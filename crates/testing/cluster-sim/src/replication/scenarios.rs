@@ -218,7 +218,7 @@ fn a_copy_that_is_gone_is_noticed_and_sent_again() {
             })
             .await
             .unwrap();
-        let purge = Command::DeleteVolume { name: name(1), force: false, deleted_unix_ms: 1 };
+        let purge = Command::DeleteVolume { name: name(1).into(), force: false, deleted_unix_ms: 1 };
         sites.act(true, async move |replicator| replicator.site().change(purge).await).await.unwrap();
         sites.until("the copy is back", true, |replication| replication.shown().is_some()).await.unwrap();
         // A failover may make the transfer begin again.
@@ -302,7 +302,7 @@ fn a_volume_that_leaves_during_a_transfer_does_not_hold_the_others_back() {
         sites.cluster.until("one volume has arrived", 1000, is_sent).await.unwrap();
         sites.is_linked.set(false);
         sites.sessions.take().iter().for_each(|is_broken| is_broken.set(true));
-        let delete = Command::TrashVolume { name: name(1), force: false, deleted_unix_ms: 1 };
+        let delete = Command::TrashVolume { name: name(1).into(), force: false, deleted_unix_ms: 1 };
         sites.act(false, async move |replicator| replicator.site().change(delete).await).await.unwrap();
         sites.is_linked.set(true);
         let is_done = || !sites.record(false, 0).unwrap().source().unwrap().is_requested;

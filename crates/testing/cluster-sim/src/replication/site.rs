@@ -152,8 +152,12 @@ impl Site for SimSite {
 
     async fn purge(&self, id: VolumeId) -> Result<(), Failure> {
         self.sites.cluster.count_event("incoming copies deleted");
-        self.change(Command::DeleteVolume { name: self.record(id)?.name, force: false, deleted_unix_ms: 1 })
-            .await
+        self.change(Command::DeleteVolume {
+            name: self.record(id)?.name.into(),
+            force: false,
+            deleted_unix_ms: 1,
+        })
+        .await
     }
 
     async fn move_here(&self, id: VolumeId) -> Result<(), Failure> {

@@ -226,7 +226,7 @@ fn a_volume_leaves_a_node_in_maintenance_and_returns_home() {
         propose(Command::SetMaintenance { node: name(P), is_on: true });
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         let volume = cluster.record(VOLUME).unwrap().name;
-        propose(Command::SetHome { volume, home: Some(name(P)) });
+        propose(Command::SetHome { volume: volume.into(), home: Some(name(P)) });
         pass(&cluster, 200).await;
         assert!(cluster.serves(S, VOLUME), "its home node is in maintenance");
         propose(Command::SetMaintenance { node: name(P), is_on: false });
@@ -242,7 +242,10 @@ fn a_volume_fails_back_only_after_its_import() {
         let import = Some(Import { id: 0, is_new_volume: false, phase: ImportPhase::Writing });
         propose(Command::SetImport { volume: VOLUME, expected: None, import });
         until(&cluster, "the import is recorded", || cluster.record(VOLUME).unwrap().import == import).await;
-        propose(Command::SetHome { volume: cluster.record(VOLUME).unwrap().name, home: Some(name(S)) });
+        propose(Command::SetHome {
+            volume: cluster.record(VOLUME).unwrap().name.into(),
+            home: Some(name(S)),
+        });
         pass(&cluster, 400).await;
         assert!(cluster.serves(P, VOLUME), "a move would end the import");
         propose(Command::SetImport { volume: VOLUME, expected: import, import: None });

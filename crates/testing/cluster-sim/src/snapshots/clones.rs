@@ -62,7 +62,7 @@ impl Cluster {
         let blocks = self.some_used();
         if record.origin.is_some() && self.random.below(6) == 0 {
             let detach =
-                Command::SetDetaching { volume: record.name.clone(), is_on: self.random.below(5) > 0 };
+                Command::SetDetaching { volume: record.name.clone().into(), is_on: self.random.below(5) > 0 };
             if let Some(incarnation) = self.incarnation(self.random.index(2)) {
                 incarnation
                     .world

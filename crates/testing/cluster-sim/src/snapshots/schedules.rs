@@ -54,7 +54,7 @@ impl Cluster {
         else {
             return;
         };
-        drop(incarnation.member.propose(ScheduleChange::Set(schedule).command(record.name)));
+        drop(incarnation.member.propose(ScheduleChange::Set(schedule).command(record.name.into())));
     }
 
     /// Runs one round of a volume's schedules. Returns the number of scheduled snapshots left.

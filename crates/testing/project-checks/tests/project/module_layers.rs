@@ -53,7 +53,8 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
             "Control",
             "requests",
             "follow",
-            "background",
+            "steps",
+            "runner",
         ],
     ),
 ];

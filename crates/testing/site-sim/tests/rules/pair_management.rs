@@ -133,3 +133,17 @@ fn a_failover_is_one_event_and_the_volumes_are_spread_again_afterwards() {
     }));
     pair.demo.interrupt();
 }
+
+#[test]
+fn many_volumes_are_planned_and_changed_together() {
+    let pair = Pair::start();
+    let names = Vec::from_iter((0..12).map(|number| format!("v{number:02}")));
+    create(&pair, &Vec::from_iter(names.iter().map(String::as_str)), "app=old");
+    let with = |label| column(&pair.list("b", &["volume", "list", "--label", label]), "name");
+    let plans = pair.list("a", &["volume", "delete", "label:app=old", "--dry-run"]);
+    assert_eq!((plans.len(), with("app=old")), (2, names.clone()), "one plan for each node");
+    pair.list("a", &["volume", "set", "label:app=old", "--label", "app=new"]);
+    wait_until("both nodes have the label", || with("app=new") == names);
+    pair.list("a", &["volume", "delete", "label:app=new"]);
+    wait_until("they are deleted", || with("app=new").is_empty());
+}

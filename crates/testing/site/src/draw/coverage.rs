@@ -15,6 +15,10 @@ const WITHOUT_GENERATOR: &[(&str, &str)] = &[
         "ScheduleRehearsal",
         "its clones come and go between two acts; it makes the calls StartRehearsal and EndRehearsal",
     ),
+    (
+        "ChangeVolumes",
+        "the command line makes it only for more than eight volumes; it joins the plans of SetVolume and DeleteVolume",
+    ),
     ("FormPair", "it is part of the installation, in walks `with single-first`"),
     ("StopVolumes", "only a node calls it, for ShutdownCluster"),
     ("JoinSnapshotGroup", "only a node calls it, for CreateSnapshotGroup"),

@@ -61,7 +61,7 @@ fn a_host_group_grants_access_and_stays_while_it_is_on_a_list() {
     let text =
         String::from_utf8(machine.state.encode()).unwrap().replace("\"group:esx\":{", "\"group:xen\":{");
     assert!(matches!(ControlState::decode(text.as_bytes()), Err(DecodeError::Inconsistent { .. })));
-    machine.must(Command::DenyInitiator { volume: volume.clone(), initiator: entry() });
+    machine.must(Command::DenyInitiator { volume: volume.clone().into(), initiator: entry() });
     assert!(!machine.lets_in(&one));
     assert_eq!(machine.apply(remove()), Ok(Outcome::Changed));
     assert_eq!(machine.apply(remove()), Ok(Outcome::Unchanged));

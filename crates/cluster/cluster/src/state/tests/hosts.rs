@@ -224,16 +224,16 @@ fn formatting_ends_when_anything_else_may_write() {
         Command::Hosts(HostCommand::Map { volume, owner, lun, is_read_only, force, keeps_formatting })
     };
     machine.must(publish(true));
-    assert!(!machine.state.is_formatting(&volume()));
+    assert!(!machine.state.is_formatting(&"x".parse().unwrap()));
     assert_eq!(machine.refused(set(Some("host:h"))), "volume-has-writer");
     let other = Command::AllowInitiator { volume: volume(), initiator: ONE.parse().unwrap() };
     for ending in [set(None), publish(false), other] {
         for command in [set(Some("host:g")), publish(true), deny("x", "host:g"), publish(true)] {
             machine.must(command);
-            assert!(machine.state.is_formatting(&volume()));
+            assert!(machine.state.is_formatting(&"x".parse().unwrap()));
         }
         machine.must(ending);
-        assert!(!machine.state.is_formatting(&volume()));
+        assert!(!machine.state.is_formatting(&"x".parse().unwrap()));
     }
 }
 

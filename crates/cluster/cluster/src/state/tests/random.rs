@@ -15,7 +15,8 @@ fn alert(url: &str) -> AlertTarget {
 }
 
 fn any_command(random: &mut ChaCha8Rng) -> Command {
-    let volume = |random: &mut ChaCha8Rng| ["x", "y", "z"].choose(random).unwrap().parse().unwrap();
+    let name = |random: &mut ChaCha8Rng| ["x", "y", "z"].choose(random).unwrap().parse().unwrap();
+    let volume = |random: &mut ChaCha8Rng| VolumeKey::Name(name(random));
     let node =
         |random: &mut ChaCha8Rng| -> NodeName { ["a", "b", "c"].choose(random).unwrap().parse().unwrap() };
     let initiator = |random: &mut ChaCha8Rng| {
@@ -38,7 +39,7 @@ fn any_command(random: &mut ChaCha8Rng) -> Command {
             Command::RemoveSnapshotSchedule { volume: volume(random), every_seconds: every_seconds(random) }
         }
         16 | 17 => Command::CloneVolume {
-            name: volume(random),
+            name: name(random),
             origin: VolumeId(random.random_range(0..20)),
             expected_epoch: random.random_range(0..3),
             snapshot: Watermark { epoch: random.random_range(0..2), sequence: random.random_range(0..3) },
@@ -58,7 +59,7 @@ fn any_command(random: &mut ChaCha8Rng) -> Command {
         1 => Command::AddNode { name: node(random) },
         2 => Command::RemoveNode { name: node(random) },
         3 | 4 => Command::CreateVolume {
-            name: volume(random),
+            name: name(random),
             size_bytes: size(random),
             sector: *[SectorSize::Native4096, SectorSize::Native512].choose(random).unwrap(),
             redundancy: if random.random() { Redundancy::Local } else { Redundancy::Mirrored },

@@ -204,7 +204,7 @@ fn schedules_are_identified_by_their_intervals() {
         |hours: u64, keep| SnapshotSchedule { every_seconds: hours * 3600, keep, protect_seconds: 0 };
     let set = |hours, keep| ScheduleChange::Set(schedule(hours, keep));
     let mut change = |change: ScheduleChange, outcome| {
-        let command = change.command(volume.clone());
+        let command = change.command(volume.clone().into());
         assert_eq!(machine.apply(command), Ok(outcome), "{change:?}");
         let schedules = machine.record("x").snapshot_schedules.iter();
         schedules.map(|schedule| (schedule.every_seconds / 3600, schedule.keep)).collect::<Vec<_>>()
@@ -228,8 +228,8 @@ fn a_later_state_knows_which_volumes_have_changed_and_finds_them_by_their_new_na
     let id = |state: &ControlState, text: &str| state.volume(&name(text)).map(|record| record.id.0);
     let before = machine.state.clone();
     assert_eq!((id(&before, "v70"), before.changed_volumes(None).len()), (Some(70), 200));
-    machine.must(Command::RenameVolume { name: name("v70"), new_name: name("renamed") });
-    machine.must(Command::DeleteVolume { name: name("v200"), force: false, deleted_unix_ms: 1 });
+    machine.must(Command::RenameVolume { name: name("v70").into(), new_name: name("renamed") });
+    machine.must(Command::DeleteVolume { name: name("v200").into(), force: false, deleted_unix_ms: 1 });
     machine.must(create("v70", 1 << 30, Redundancy::Local, "a"));
     let state = &machine.state;
     assert_eq!(state.changed_volumes(Some(&before)), [70, 200, 201].map(VolumeId).into());

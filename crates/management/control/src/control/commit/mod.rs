@@ -223,9 +223,9 @@ impl Commits {
             PoolAction::Disks(change) => {
                 self.data_plane.ask(|reply| Request::ChangeDisks(change, false, reply)).await?
             }
-            PoolAction::Compress => {
+            PoolAction::Upkeep(change) => {
                 self.data_plane.catch_up().await?;
-                self.data_plane.ask(Request::Compress).await?;
+                self.data_plane.ask(|reply| Request::Upkeep(change, reply)).await?;
             }
             PoolAction::Shrink(slots) => {
                 self.data_plane.ask(|reply| Request::ShrinkPool(slots, false, reply)).await?;
@@ -262,7 +262,10 @@ impl Commits {
         };
         match self.core.apply(entries).await {
             Err(Refusal::Unknown(error)) => Err(Refusal::Unknown(match commands.last() {
-                Some(Command::ResizeVolume { name, size_bytes, .. }) if let Some(record) = state.volume_by_key(name) => { message!("resize-outcome-unknown", error, volume = record.name, bytes = size_bytes)
+                Some(Command::ResizeVolume { name, size_bytes, .. })
+                    if let Some(record) = state.volume_by_key(name) =>
+                {
+                    message!("resize-outcome-unknown", error, volume = record.name, bytes = size_bytes)
                 }
                 _ => error,
             })),

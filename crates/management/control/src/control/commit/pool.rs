@@ -1,6 +1,5 @@
 //! Answers what a plan asks of this node's pool.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -40,10 +39,6 @@ impl Pool for Commits {
 
     async fn await_inventory(&self) -> Result<(), Refusal> {
         self.inventory.until_reported().await
-    }
-
-    async fn failing_disks(&self) -> Result<BTreeSet<String>, Refusal> {
-        Ok(self.disks.failing_paths())
     }
 
     async fn check_not_source(&self, paths: Vec<PathBuf>) -> Result<(), Refusal> {

@@ -12,11 +12,11 @@ use super::Refusal;
 use super::core::Core;
 use super::data_plane::DataPlane;
 use super::disks::pool::scrub_message;
-use crate::disk_health::{Health, HealthByPath};
 use crate::pool_watch::Forecast;
 use gemel_base::sync::Mutex;
 use gemel_message::{Message, message};
 use gemel_model::conditions::replaced_by;
+use gemel_node::disk_health::Health;
 use gemel_node::engine::{DiskChange, DiskReport, DiskState, PoolReport, RebuildReport, Request};
 use gemel_plan::disks::ChangedDisk;
 use gemel_rpc::management as messages;
@@ -26,19 +26,13 @@ use gemel_rpc::text::encode;
 pub struct Disks {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,
-    /// What the devices last reported.
-    pub(super) disk_health: Mutex<HealthByPath>,
+
     forecast: Mutex<Option<Forecast>>,
 }
 
 impl Disks {
     pub(super) fn new(core: &Arc<Core>, data_plane: &Arc<DataPlane>) -> Self {
-        Self {
-            core: core.clone(),
-            data_plane: data_plane.clone(),
-            disk_health: Mutex::default(),
-            forecast: Mutex::default(),
-        }
+        Self { core: core.clone(), data_plane: data_plane.clone(), forecast: Mutex::default() }
     }
 
     /// The node's disks. If the data plane hangs, returns their last known state: callers use this list to find the
@@ -86,13 +80,6 @@ impl Disks {
         retired.is_ok()
     }
 
-    /// The disks that predict their own failure.
-    pub(super) fn failing_paths(&self) -> std::collections::BTreeSet<String> {
-        let health = self.disk_health.lock();
-        let failing = health.iter().filter(|(_, health)| matches!(health, Health::Failing(_)));
-        failing.map(|(path, _)| path.clone()).collect()
-    }
-
     /// The disk that a plan has changed, as it is now.
     pub async fn changed_disk(&self, changed: ChangedDisk) -> Result<messages::Disk, Refusal> {
         let pool = self.data_plane.report().await?.pool;
@@ -119,10 +106,9 @@ impl Disks {
 
     /// The protocol message for a disk.
     fn disk_message(&self, disk: &DiskReport) -> messages::Disk {
-        let health = self.health_of(disk);
-        let is_failing = matches!(health, Some(Health::Failing(_)));
+        let health = &disk.health;
         let state = match disk.state {
-            DiskState::Ok if is_failing => messages::DiskState::Failing,
+            DiskState::Ok if disk.failing().is_some() => messages::DiskState::Failing,
             DiskState::Ok => messages::DiskState::Ok,
             DiskState::Failed => messages::DiskState::Failed,
             DiskState::Missing => messages::DiskState::Missing,
@@ -165,18 +151,6 @@ impl Disks {
             .to_owned(),
             needed: Some(self.data_plane.outlook().needed_disks.contains(&disk.id)),
         }
-    }
-
-    /// The health that a disk last reported, unless it is failed or missing.
-    fn health_of(&self, disk: &DiskReport) -> Option<Health> {
-        let known = self.disk_health.lock();
-        let is_out = matches!(disk.state, DiskState::Failed | DiskState::Missing);
-        known.get(&disk.path).filter(|_| !is_out).cloned()
-    }
-
-    /// Stores the health that the pool's devices report.
-    pub(crate) fn set_disk_health(&self, health: HealthByPath) {
-        *self.disk_health.lock() = health;
     }
 }
 

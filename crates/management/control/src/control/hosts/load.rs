@@ -10,7 +10,6 @@ use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::access::AllowedInitiator;
 use gemel_message::message;
-use gemel_node::engine::Request;
 use gemel_node::sessions::{IoCounts, LoadReport};
 use gemel_plan::hosts::names::host_name;
 use gemel_rpc::management::{GetLoadRequest, IoLoad, Load};
@@ -33,7 +32,13 @@ struct Sample {
 impl Hosts {
     /// Takes the sample of this second.
     pub(crate) async fn sample_load(&self, missed_seconds: u32) {
-        let load = self.data_plane.ask(|reply| Request::Sessions(true, reply)).await.unwrap_or_default().load;
+        let load = self
+            .data_plane
+            .raw_report(gemel_node::engine::ReportScope::Load)
+            .await
+            .unwrap_or_default()
+            .hosts
+            .load;
         let mut history = self.load_history.lock();
         history.skip(missed_seconds.into());
         history.push(load);

@@ -121,10 +121,10 @@ impl Hosts {
     async fn session_report(&self) -> Result<SessionsReport, Refusal> {
         let asked = tokio::time::timeout(
             REPORT_TIMEOUT,
-            self.data_plane.ask(|reply| Request::Sessions(false, reply)),
+            self.data_plane.raw_report(gemel_node::engine::ReportScope::Sessions),
         )
         .await;
-        Ok(asked.map_err(|_| Refusal::Silent(self.core.not_responding_message()))??)
+        Ok(asked.map_err(|_| Refusal::Silent(self.core.not_responding_message()))??.hosts)
     }
 
     /// Records the other node's sessions, or that they are unknown.

@@ -16,7 +16,7 @@ use gemel_cluster::state::{Command, ControlState};
 use gemel_jobs::{Action, Board, Job, JobKind, Pace, name_of};
 use gemel_message::{Message, message};
 use gemel_node::engine::EngineReport;
-use gemel_node::runtime::ThreadRuntime;
+use gemel_peer::runtime::ThreadRuntime;
 use gemel_replication::Activities;
 use gemel_rpc::management as messages;
 use gemel_rpc::text::encode;

@@ -13,7 +13,7 @@ use gemel_model::conditions::ScrubAge;
 use gemel_model::facts::{Facts, NodeFacts, PoolFacts};
 use gemel_model::observations::Observations;
 use gemel_node::engine::EngineReport;
-use gemel_node::runtime::ThreadRuntime;
+use gemel_peer::runtime::ThreadRuntime;
 use gemel_rpc::management::Attention;
 
 impl Monitor {
@@ -92,7 +92,7 @@ impl Monitor {
             state_dir: self.core.records.path().to_owned(),
             differing_settings: aged(&self.observed.differences.lock()),
             single_links: self.observed.missing_links.lock().durations(),
-            disk_health: self.disks.disk_health.lock().clone(),
+
             scrub: ScrubAge::of(&report.pool.scrub, self.scrub_interval_days, facts.now_ms),
             wants_double_parity: self.wants_double_parity,
             found: self.inventory.unadopted(state),

@@ -126,7 +126,7 @@ impl Remotes {
 
     /// How short of space a volume or its pool is. From the level `acted_on`, the answer rests on counts that are certain.
     pub async fn space_pressure(&self, id: VolumeId, acted_on: Option<Pressure>) -> Pressure {
-        let query = RoomQuery { wanted_bytes: 0, relieved: Some(id) };
+        let query = RoomQuery { relieved: Some(id), ..RoomQuery::default() };
         if self.data_plane.ask(|reply| Request::Room(query, reply)).await.is_ok_and(|room| room.is_starved) {
             return Pressure::Critical;
         }

@@ -74,7 +74,8 @@ impl Volumes {
         let (state, deleted_unix_ms) = (self.core.state(), now_ms());
         let delete = |id: &VolumeId| {
             Some(Command::DeleteVolume {
-                name: state.key(state.volume_by_id(*id)?), force: true,
+                name: state.key(state.volume_by_id(*id)?),
+                force: true,
                 deleted_unix_ms,
             })
         };

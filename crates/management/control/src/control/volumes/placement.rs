@@ -46,7 +46,7 @@ impl Volumes {
         if record.home.as_ref().is_some_and(|home| home != node) {
             // Otherwise it would fail back to its home within a minute.
             let volume = self.core.state().key_as(*id, &volume);
-self.core.change(Command::SetHome { volume, home: Some(node.clone()) }).await?;
+            self.core.change(Command::SetHome { volume, home: Some(node.clone()) }).await?;
         }
         Ok(())
     }

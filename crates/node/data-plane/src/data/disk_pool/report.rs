@@ -134,6 +134,7 @@ impl DiskPool {
             // A disk is failed on its first write error.
             errors: [status.read_errors, 0, status.repairs],
             operations: status.operations,
+            health: None,
             reads: self.store.array().reads_of(status.slot),
             silence: stalled.iter().find(|(slot, _)| *slot == status.slot).map(|(_, silence)| *silence),
             rebuild: progress.map(|progress| RebuildReport {

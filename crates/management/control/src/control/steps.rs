@@ -1,101 +1,27 @@
-//! What the runner runs on a node, and this node as the steps of jobs use it.
+//! This node as the steps of jobs use it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
 
-use super::imports::UndoImports;
-use super::verification::steps::Verifier;
-use super::{Control, OwnPortals, Refusal, now_ms};
+use super::{Control, Refusal, now_ms};
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::group::RollbackPlan;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
-use gemel_jobs::detach::{Detacher, Detaches, END, STEP_BLOCKS};
-use gemel_jobs::group_rollback::{GroupMember, GroupRollbacks, PhaseResults};
-use gemel_jobs::migration::{Migrations, Migrator};
-use gemel_jobs::unmirror::{Unmirrorer, Unmirrors};
-use gemel_jobs::{Node, Remedy, Runner, Wait};
+use gemel_jobs::detach::{Detacher, END, STEP_BLOCKS};
+use gemel_jobs::group_rollback::{GroupMember, PhaseResults};
+use gemel_jobs::migration::Migrator;
+use gemel_jobs::unmirror::Unmirrorer;
+use gemel_jobs::{Node, Remedy, Wait};
 use gemel_message::{Message, ToMessage, message};
 use gemel_migration::{Condition, Step, StepError, Stepped};
 use gemel_model::conditions::quotas::QuotaUse;
 use gemel_node::engine::{Reply, Request};
-use gemel_node::peer_clients::PeerClients;
-use gemel_node::runtime::ThreadRuntime;
 
 impl Control {
-    /// Runs the jobs and the periodic work, until it is dropped.
-    pub fn run(self: Arc<Self>, others: Option<PeerClients>) -> LocalBoxFuture<'static, ()> {
-        Box::pin(async move {
-            let (runner, others, mut round) = (self.runner(), others.as_ref(), 0);
-            let Self { snapshots, imports, migrations, retention, verifications, .. } = &*self;
-            let verifier = Verifier::new(verifications, others);
-            let work = [
-                self.clone().follow(OwnPortals::new(&self.config)).boxed_local(),
-                runner.run(Migrations(&*self)).boxed_local(),
-                runner.run(Unmirrors(&*self)).boxed_local(),
-                runner.run(GroupRollbacks(&*self)).boxed_local(),
-                runner.run(gemel_jobs::verification::Verifications(&verifier)).boxed_local(),
-                self.run_volume_work().boxed_local(),
-                // Reads wait for it, so it begins at once.
-                migrations
-                    .attach_sources()
-                    .then(|_| runner.every(0.1, "attach sources", || migrations.attach_sources()))
-                    .boxed_local(),
-                runner
-                    .every(0.5, "reach the other node's sources", || migrations.check_relays(others))
-                    .boxed_local(),
-                runner.every(3.0, "save verifications", || verifier.keep_records()).boxed_local(),
-                runner
-                    .every(10.0, "end abandoned exports", async || {
-                        imports.expire_export_snapshots(&mut round).await
-                    })
-                    .boxed_local(),
-                runner
-                    .every(1.0, "delete the snapshots of former clones", || {
-                        snapshots.expire_clone_snapshots()
-                    })
-                    .boxed_local(),
-                retention.keep_windows(&runner).boxed_local(),
-                runner.run(UndoImports(imports)).boxed_local(),
-                snapshots.resume_hosts().boxed_local(),
-                snapshots.keep_clock(&runner).boxed_local(),
-                retention.keep_schedules(&runner).boxed_local(),
-                retention.cuts.run(&runner, others.cloned()).boxed_local(),
-                self.volumes.expire_deleted_volumes(&runner).boxed_local(),
-                runner.each_second(|missed| self.hosts.sample_load(missed)).boxed_local(),
-            ];
-            FuturesUnordered::from_iter(work).count().await;
-        })
-    }
-
-    /// The part of that which detaches clones, follows rollbacks, and frees deleted origins.
-    pub(crate) async fn run_volume_work(&self) {
-        let (runner, mut started) = (self.runner(), Default::default());
-        futures::future::join3(
-            runner.run(Detaches(self)),
-            runner.every(3.0, "save the cursors of rollbacks", || self.jobs.save_rollbacks()),
-            runner.every(1.0, "free a deleted origin", async || {
-                self.volumes.free_kept_volumes(&mut started).await
-            }),
-        )
-        .await;
-    }
-
-    /// The runner of this node's jobs and periodic work.
-    pub fn runner(&self) -> Runner<'_> {
-        Runner {
-            node: self,
-            runtime: &ThreadRuntime,
-            second: Duration::from_secs(1),
-            progress: &self.core.progress,
-        }
-    }
-
     async fn ask<T>(&self, make: impl FnOnce(Reply<T>) -> Request) -> Result<T, Message> {
         self.data_plane.ask(make).await.map_err(|error| Refusal::from(error).to_message())
     }
@@ -204,7 +130,8 @@ impl Unmirrorer for Control {
     }
 
     async fn free_copy(&self, volume: VolumeId) -> Result<(), Wait> {
-        Ok(self.ask(|reply| Request::FreeReplica(volume, reply)).await?)
+        let following = gemel_node::engine::Following { dispensable: Some(volume), ..Default::default() };
+        self.data_plane.follow(following).await.map(drop).map_err(|refusal| refusal.to_message().into())
     }
 }
 
