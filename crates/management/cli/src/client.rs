@@ -44,7 +44,7 @@ impl Endpoints<'_> {
             accepts_loss: self.accepts_loss,
             ..Intent::default()
         });
-        client.warn = Some(|warning| gemel_service::terminal::notice(&format!("warning: {warning}")));
+
         Ok(client)
     }
 }
@@ -67,7 +67,12 @@ pub async fn connect(endpoints: &[String], identity: Option<&Path>) -> Result<Cl
         };
         match connected {
             Ok((_, Some(cluster))) if is_too_old(&cluster) => return Err(CliError::refused(TOO_OLD)),
-            Ok((channel, _)) => return Ok(rpc::client(channel)),
+            Ok((channel, _)) => {
+                let mut client = rpc::client(channel);
+                client.intent = Some(Intent::default());
+                client.warn = Some(|warning| gemel_service::terminal::notice(&format!("warning: {warning}")));
+                return Ok(client);
+            }
             Err(failure) => {
                 is_distrusted |= failure.is_distrust;
                 failures.push(failure.text);

@@ -2,7 +2,7 @@
 //! does not make a failing disk look healthy.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -15,8 +15,8 @@ use gemel_node::remembered::Remembered;
 pub(crate) struct DiskRecords {
     /// By disk ID. Another disk may take over a path at any time.
     records: Remembered<BTreeMap<String, DiskRecord>>,
-    /// Where 1.1.0 kept the verdicts, until they are saved with the records.
-    former_file: PathBuf,
+    /// The records' verdicts, in the file in which every release looks for them.
+    verdicts: Remembered<BTreeMap<String, Message>>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ struct DiskRecord {
     /// The read errors of the last day, by the hour since 1970.
     recent: BTreeMap<u64, u64>,
     /// Why it is failing according to SMART. That holds until it reports good health.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip)]
     verdict: Option<Message>,
     /// The part of `errors` from before this process.
     #[serde(skip)]
@@ -46,11 +46,12 @@ struct DiskRecord {
 impl DiskRecords {
     pub(crate) fn load(state_dir: &Path) -> Self {
         let records = Remembered::<BTreeMap<String, DiskRecord>>::load(state_dir, "disk-errors.json");
-        for (id, verdict) in Remembered::<BTreeMap<_, _>>::load(state_dir, FORMER_FILE).lock().clone() {
+        let verdicts = Remembered::<BTreeMap<_, _>>::load(state_dir, "disks-failing.json");
+        for (id, verdict) in verdicts.lock().clone() {
             records.lock().entry(id).or_default().verdict = Some(verdict);
         }
         records.lock().values_mut().for_each(|record| record.earlier_errors = record.errors);
-        Self { records, former_file: state_dir.join(FORMER_FILE) }
+        Self { records, verdicts }
     }
 
     /// Adds the errors from before this process, and the health.
@@ -103,11 +104,11 @@ impl DiskRecords {
             }
             records.insert(disk.id.clone(), record);
         }
+        let verdicts = records.iter().filter_map(|(id, record)| Some((id.clone(), record.verdict.clone()?)));
+        *self.verdicts.lock() = verdicts.collect();
         *self.records.lock() = records;
         self.records.save().await;
-        let former_file = self.former_file.clone();
-        // This fails if there is no such file.
-        _ = tokio::task::spawn_blocking(|| std::fs::remove_file(former_file)).await;
+        self.verdicts.save().await;
     }
 }
 
@@ -144,7 +145,6 @@ fn is_there(disk: &DiskReport) -> bool {
     !disk.path.is_empty() && !matches!(disk.state, DiskState::Failed | DiskState::Missing)
 }
 
-const FORMER_FILE: &str = "disks-failing.json";
 const HOUR_MS: u64 = 3_600_000;
 /// Approximate interval between SMART queries.
 const SMART_INTERVAL: Duration = Duration::from_secs(15 * 60);
@@ -200,17 +200,5 @@ mod tests {
         assert_eq!(after_restart(pending), "failing");
         assert_eq!(after_restart(|_| Health::Good("".into())), "good");
         assert_eq!(after_restart(pending), "good");
-    }
-
-    #[test]
-    fn a_verdict_of_1_1_0_is_kept() {
-        let place = tempfile::tempdir().unwrap();
-        let verdicts = BTreeMap::from([("one", Message::from("why"))]);
-        std::fs::write(place.path().join(FORMER_FILE), serde_json::to_vec(&verdicts).unwrap()).unwrap();
-        for _ in 0..2 {
-            let records = DiskRecords::load(place.path());
-            assert_eq!(update(&records, disk("one", [0; 3]), 0, |_| Health::Unknown("".into())), "failing");
-            assert!(!place.path().join(FORMER_FILE).exists());
-        }
     }
 }

@@ -123,7 +123,10 @@ impl Planner for messages::SetRebuildPriorityRequest {
             "high" => RebuildPriority::High,
             priority => return Err(Refusal::Invalid(message!("rebuild-priority-invalid", priority))),
         };
-        plan.change_pool(PoolAction::Upkeep(Upkeep::RebuildPriority(priority)), None);
+        plan.change_pool(
+            PoolAction::Upkeep(Upkeep { rebuild_priority: Some(priority), ..Upkeep::default() }),
+            None,
+        );
         Ok(ChangedPool)
     }
 }
@@ -137,7 +140,7 @@ impl Planner for messages::ControlScrubRequest {
             "stop" => false,
             action => return Err(Refusal::Invalid(message!("scrub-action-invalid", action))),
         };
-        plan.change_pool(PoolAction::Upkeep(Upkeep::Scrub(is_on)), None);
+        plan.change_pool(PoolAction::Upkeep(Upkeep { scrubs: Some(is_on), ..Upkeep::default() }), None);
         Ok(ChangedPool)
     }
 }
@@ -149,7 +152,7 @@ impl Planner for messages::CompressPoolRequest {
         if !plan.state().volumes().any(|record| record.is_compressed()) {
             return Err(Refusal::Impossible(message!("compression-not-chosen")));
         }
-        plan.change_pool(PoolAction::Upkeep(Upkeep::Compress), None);
+        plan.change_pool(PoolAction::Upkeep(Upkeep { compresses: true, ..Upkeep::default() }), None);
         Ok(ChangedPool)
     }
 }

@@ -10,6 +10,7 @@ use gemel_jobs::{Action, Job, JobKind, Pace};
 use gemel_message::message;
 use gemel_model::impact::{Effect, Purpose};
 use gemel_node::engine::DiskChange;
+use gemel_node::engine::Upkeep;
 use gemel_rpc::management as messages;
 
 pub struct ChangedJob {
@@ -98,7 +99,7 @@ fn cancel(plan: &mut Plan, job: &Job) -> Result<Option<Rest>, Refusal> {
         }
         JobKind::Detach => drop(messages::DetachCloneRequest { name, cancel: true }.plan(plan)?),
         JobKind::Scrub => {
-            plan.change_pool(PoolAction::Upkeep(gemel_node::engine::Upkeep::Scrub(false)), None)
+            plan.change_pool(PoolAction::Upkeep(Upkeep { scrubs: Some(false), ..Upkeep::default() }), None)
         }
         JobKind::Shrink => plan.change_pool(PoolAction::CancelShrink, None),
         JobKind::Rebuild => {

@@ -39,14 +39,13 @@ pub enum DiskChange {
     Spare { path: PathBuf, is_kept: bool },
 }
 
-/// A change of the pool's own background work.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Upkeep {
-    RebuildPriority(RebuildPriority),
-    /// Start a scrub, or stop it.
-    Scrub(bool),
-    /// Start to compress all blocks that wait for it, cold or not.
-    Compress,
+/// What is wanted of the pool's own background work. What is left out stays as it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Upkeep {
+    pub rebuild_priority: Option<RebuildPriority>,
+    pub scrubs: Option<bool>,
+    /// Compress all blocks that wait for it, cold or not.
+    pub compresses: bool,
 }
 
 /// Progress and results of the current or last scrub. Times are milliseconds since the Unix epoch.

@@ -90,7 +90,9 @@ pub async fn run(arguments: &DrillArguments, endpoints: Endpoints<'_>) -> Result
         // Maintenance alone keeps all paths, so there is nothing to ask.
         crate::host::warn_of_last_paths(
             drill.warned.iter(),
-            arguments.yes || (arguments.stop.is_none() && arguments.kill.is_none()),
+            arguments.yes
+                || drill.endpoints.accepts_loss
+                || (arguments.stop.is_none() && arguments.kill.is_none()),
         )?;
     }
     let portals = match &arguments.portal[..] {

@@ -48,21 +48,18 @@ impl DiskPool {
         }
     }
 
-    pub(super) async fn change_upkeep(&self, change: Upkeep) -> Result<(), EngineError> {
-        match change {
-            Upkeep::Compress => {
-                self.store.begin_compressing();
-                Ok(())
-            }
-            Upkeep::RebuildPriority(priority) => {
-                self.store.set_rebuild_priority(priority);
-                self.registry
-                    .change(|pages| pages.rebuild_priority = priority)
-                    .await
-                    .map_err(EngineError::Failed)
-            }
-            Upkeep::Scrub(true) => self.scrubber.start().await.map_err(EngineError::Failed),
-            Upkeep::Scrub(false) => self.scrubber.stop().await.map_err(EngineError::Failed),
+    pub(super) async fn change_upkeep(&self, wanted: Upkeep) -> Result<(), EngineError> {
+        if wanted.compresses {
+            self.store.begin_compressing();
+        }
+        if let Some(priority) = wanted.rebuild_priority {
+            self.store.set_rebuild_priority(priority);
+            self.registry.change(|pages| pages.rebuild_priority = priority).await?;
+        }
+        match wanted.scrubs {
+            Some(true) => Ok(self.scrubber.start().await?),
+            Some(false) => Ok(self.scrubber.stop().await?),
+            None => Ok(()),
         }
     }
 

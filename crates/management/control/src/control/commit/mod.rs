@@ -224,7 +224,10 @@ impl Commits {
                 self.data_plane.ask(|reply| Request::ChangeDisks(change, false, reply)).await?
             }
             PoolAction::Upkeep(change) => {
-                self.data_plane.catch_up().await?;
+                if change.compresses {
+                    // The pool must know which volumes are compressed.
+                    self.data_plane.catch_up().await?;
+                }
                 self.data_plane.ask(|reply| Request::Upkeep(change, reply)).await?;
             }
             PoolAction::Shrink(slots) => {
