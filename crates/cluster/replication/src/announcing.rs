@@ -141,8 +141,9 @@ impl<S: Site> Replicator<S> {
         let stored = || self.site.state(|state| state.catalog(remote).digest);
         key()?;
         let own = self.announcer(remote);
-        // Format 22 stored the digest itself, with entries that lack the settings. That must not count as the same.
-        let as_stored = |digest: u64| digest.rotate_left(1);
+        // Each format since 22 stores more of an entry, so what an earlier one has stored must not count as the same.
+        let turns = self.site.state(|state| state.format().clamp(23, 24) - 22);
+        let as_stored = |digest: u64| digest.rotate_left(turns);
         let offered = as_stored(offered);
         if offered != stored() {
             // A refusal would also fail the source's cut. The sessions that can wait here are limited.

@@ -78,7 +78,8 @@ impl Announcement {
                 let entry = Entry {
                     machine: machine.clone(),
                     policy: policy.cloned(),
-                    settings: has_settings.then(|| gemel_cluster::state::catalog::DiskSettings::of(record)),
+                    settings: has_settings
+                        .then(|| gemel_cluster::state::catalog::DiskSettings::of(state, record)),
                     is_automatic,
                     ..entry_of(record)
                 };
@@ -113,6 +114,7 @@ impl Announcement {
         now_ms: u64,
     ) -> Result<BTreeMap<ClusterUuid, Option<Entry>>, Failure> {
         let (known, mut entries) = (&state.catalog(remote).entries, self.volumes);
+        entries.values_mut().flat_map(|entry| &mut entry.settings).for_each(|settings| settings.fit(state));
         for (id, (record, own)) in by_identity(state, remote) {
             // A disk that was promoted without its settings does not get them from a source that was upgraded since.
             if id != state.volume_uuid(record)

@@ -60,7 +60,7 @@ pub use self::failure::{Failure, FailureKind};
 pub use self::grouping::{PolicyGroup, is_automatic};
 pub use self::incoming::{is_taking_copy, unused_copies};
 pub use self::link::Link;
-pub use self::points::{age_ms, is_cut_name, is_recovery_point};
+pub use self::points::{age_ms, is_by_replication, is_cut_name, is_recovery_point};
 pub use self::roles::{NewReplication, Settings};
 pub use self::site::{Event, Pressure, Site, SiteVolume, Snapshot};
 use gemel_base::clocks::ExpiryCutoff;

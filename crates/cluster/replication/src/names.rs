@@ -3,7 +3,7 @@
 //!
 //! Guarantee: a remote renames only its own replicas. Their target names, WWIDs and recovery points stay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::incoming::is_taking_copy;
 use super::records::by_identity;
@@ -12,6 +12,7 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::{MAX_VOLUME_NAME_BYTES, RemoteName, VolumeName};
 use gemel_cluster::state::catalog::CatalogCommand;
 use gemel_cluster::state::replication::ReplicationCommand;
+use gemel_cluster::state::replication::ReplicationRole;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState};
 
@@ -52,11 +53,17 @@ pub(super) fn renamings<'a>(
             .is_some_and(|replication| replication.remote == *remote && replication.replica().is_some());
         is_own && !record.is_deleted() && !is_taking_copy(state, record.id)
     };
+    // Their machines run here. A disk that they lack is restored from a backup, under its name.
+    let promoted = local.iter().filter(|(_, (_, own))| own.role == ReplicationRole::Promoted);
+    let running = BTreeSet::from_iter(promoted.filter_map(|(id, _)| Some(&entries.get(id)?.machine)));
     let mut wanted = BTreeMap::new();
     for (id, entry) in entries.iter().filter(|(_, entry)| entry.is_automatic && entry.departure.is_none()) {
         let replica = local.get(id).map(|(record, _)| *record);
         if replica.is_none_or(|record| {
-            record.name != entry.name && has_spare_name(state, record) && is_movable(record)
+            record.name != entry.name
+                && has_spare_name(state, record)
+                && is_movable(record)
+                && !running.contains(&entry.machine)
         }) {
             wanted.insert(&entry.name, replica);
         }

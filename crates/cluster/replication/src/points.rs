@@ -268,6 +268,11 @@ pub fn is_recovery_point(snapshot: &SnapshotRecord) -> bool {
     is_own(RECEIVED, snapshot)
 }
 
+/// Whether replication has taken a snapshot of this volume's own data.
+pub fn is_by_replication(snapshot: &SnapshotRecord) -> bool {
+    [CUT, SAVED, DISCARDED].iter().any(|prefix| is_own(prefix, snapshot))
+}
+
 /// Whether a snapshot with this name is a source's cut.
 pub fn is_cut_name(name: &str) -> bool {
     is_named(CUT, name)
@@ -279,9 +284,12 @@ fn record(id: u64, name: String, taken_unix_ms: u64) -> SnapshotRecord {
 }
 
 fn name(prefix: &str, unix_ms: u64, number: u32) -> String {
-    let time =
-        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms.min(MAX_UNIX_MS)));
-    format!("{prefix}{time}-{number:08x}")
+    format!("{prefix}{}-{number:08x}", show_time(unix_ms))
+}
+
+pub(super) fn show_time(unix_ms: u64) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms.min(MAX_UNIX_MS)))
+        .to_string()
 }
 
 fn is_own(prefix: &str, snapshot: &SnapshotRecord) -> bool {

@@ -1,9 +1,9 @@
-//! What administrators do: start, change and stop a replication, promote replicas, and reverse the direction.
+//! What administrators do: start, change and stop a replication, and reverse its direction.
 //!
 //! Except for [`accept`] and [`remove`], each act applies to the volume's whole group. Any node can plan it; the primaries do the
 //! rest.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::admission::{is_accepted, refused};
 use super::frame::{Intent, MAX_GROUP_VOLUMES};
@@ -12,7 +12,7 @@ use super::incoming::{awaited_copy, copy_of, is_taking_copy, origin_of};
 use super::pairing::inherit_limits;
 use super::records::record_in;
 use super::records::{Group, group_of};
-use super::recovery::rehearsal::{check_not_member, clear_replicas, renamed_replica};
+use super::recovery::rehearsal::check_not_member;
 use super::{Draft, Inquiry, all};
 use super::{Failure, FailureKind};
 use gemel_base::units::VolumeId;
@@ -160,45 +160,6 @@ pub fn remove(draft: &mut dyn Draft, volume: &VolumeName) -> Result<VolumeId, Fa
     })
 }
 
-/// Begins to make a replica and its group writable, at the recovery point that they show. A source takes the recovery
-/// point of its incoming copy. Returns those volumes.
-///
-/// # Errors
-/// If there is no such recovery point, or hosts use a source.
-pub fn promote(draft: &mut dyn Draft, volume: &VolumeName) -> Result<Vec<VolumeId>, Failure> {
-    let (state, now_ms) = (draft.state(), draft.now_ms());
-    let volume = renamed_replica(&state, volume).map_or(volume, |record| &record.name);
-    let id = find_ordinary(&state, volume)?.0.id;
-    let copy = awaited_copy(&state, id)
-        .filter(|copy| state.replication(*copy).is_some_and(|replication| replication.shown().is_some()));
-    let group = group_of(&state, copy.unwrap_or(id))?;
-    let origins = group.keys().filter_map(|member| Some(origin_of(&state, *member)?.0.id));
-    let members = BTreeSet::from_iter(group.keys().copied().chain(origins));
-    let is_overwritten = |member: &VolumeId| {
-        state.replication(*member).is_some_and(|own| own.source().is_some())
-            && awaited_copy(&state, *member).is_some_and(|copy| members.contains(&copy))
-    };
-    draft.check_unused(members.iter().copied().filter(is_overwritten).collect())?;
-    draft.modify(members.clone(), |state, records| {
-        let ordinary = members.iter().copied().filter(|id| origin_of(state, *id).is_none());
-        let promoted: Vec<_> =
-            ordinary.filter(|member| begin_promotion(state, records, *member, now_ms)).collect();
-        match records.get(&id).and_then(Replication::source) {
-            _ if promoted.contains(&id) => {
-                let (cleared, mut commands) = clear_replicas(state, &promoted)?;
-                let described =
-                    promoted.iter().filter_map(|member| description(&cleared, *member, *member == id));
-                commands.extend(described.flatten());
-                Ok((promoted, commands))
-            }
-            Some(_) if awaited_copy(state, id).is_none() => {
-                Err(refused(message!("replication-not-a-replica", volume)))
-            }
-            _ => Err(refused(message!("replica-has-no-point", volume))),
-        }
-    })
-}
-
 /// Makes promoted volumes the source, and sends them to the remote. `to` replaces a remote that is gone. Other members
 /// of the group that the remote no longer replicates are left out. Returns the volumes.
 ///
@@ -288,7 +249,7 @@ fn sources(state: &ControlState, volume: &VolumeName) -> Result<Vec<VolumeId>, F
 }
 
 /// Like [`find`], but refuses an incoming copy.
-fn find_ordinary<'a>(
+pub(super) fn find_ordinary<'a>(
     state: &'a ControlState,
     copy: &VolumeName,
 ) -> Result<(&'a VolumeRecord, Option<&'a Replication>), Failure> {
@@ -364,17 +325,6 @@ fn chosen_objective(own: &Replication) -> Option<u64> {
     (own.objective_seconds != own.every_seconds.saturating_mul(2)).then_some(own.objective_seconds)
 }
 
-/// The commands that give a volume its source's labels, description and settings, if its promotion is about to begin. A platform must not
-/// see a disk that it has deleted, unless that is the one that was asked for.
-pub(super) fn description(state: &ControlState, id: VolumeId, is_named: bool) -> Option<Vec<Command>> {
-    let (record, own) = (state.volume_by_id(id)?, state.replication(id)?);
-    let has_point = own.shown().is_some_and(|point| point.cut.is_some()) || awaited_copy(state, id).is_some();
-    let entry = state.catalog_entry(own).filter(|entry| is_named || !entry.is_deleted())?;
-    // This cluster's own labels may put the volume in a scope or under a policy.
-    (has_point && !is_promoting(state, id))
-        .then(|| entry.additions_to(record).commands(state, record, &record.name))
-}
-
 /// Makes a writable volume a replica. Its primary then keeps its contents in a snapshot.
 pub(super) fn make_replica(own: &mut Replication, now_ms: u64) {
     own.role =
@@ -405,7 +355,7 @@ pub(super) fn begin_promotion(state: &ControlState, records: &mut Group, id: Vol
             ReplicationRole::Replica(ReplicaState { has_unsaved_contents: true, ..ReplicaState::default() })
         }
         (ReplicationRole::Replica(_), Some(group)) => {
-            own.group = group;
+            (own.since_unix_ms, own.group) = (now_ms, group);
             return true;
         }
         (ReplicationRole::Replica(replica), None) if replica.has_unsaved_contents => {

@@ -461,10 +461,14 @@ type GroupKey<'s> = (&'s RemoteName, u64);
 
 /// The groups in which any volume needs a cut or has one pending. A volume that has just joined the cuts may be the only one.
 fn wanted_groups(state: &ControlState, now_ms: u64) -> BTreeSet<GroupKey<'_>> {
+    // A promotion of these cuts would bring a deleted disk back.
+    let gone = state.all_replications().filter(|(record, _)| record.is_deleted() || record.is_retired());
+    let outdated = BTreeSet::from_iter(gone.filter_map(|(_, own)| Some(own.source()?.last?.id)));
     let is_wanted = |record: &VolumeRecord, replication: &Replication| {
         let is_due = |last: Cut| {
             !state.is_closed_by_switch(record.id)
-                && !(last.unix_ms..last.unix_ms + replication.every_seconds * 1000).contains(&now_ms)
+                && (outdated.contains(&last.id)
+                    || !(last.unix_ms..last.unix_ms + replication.every_seconds * 1000).contains(&now_ms))
         };
         replication.source().is_some_and(|source| {
             source.is_requested

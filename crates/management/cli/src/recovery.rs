@@ -22,9 +22,9 @@ pub struct PromoteOptions {
     /// Change nothing. With --label: show each machine's disks, the age of their data, and what is missing.
     #[arg(long)]
     dry_run: bool,
-    /// With --label: promote what is there, although disks are missing.
-    #[arg(long, conflicts_with = "volume")]
-    partial: bool,
+    /// Promote what is there, although disks are missing, or have received nothing since they became replicas.
+    #[arg(long)]
+    pub(super) partial: bool,
     /// With --label: only the volumes of this remote.
     #[arg(long, value_name = "REMOTE", conflicts_with = "volume")]
     from: Option<String>,
@@ -299,6 +299,21 @@ fn show(plan: &RecoveryPlan) -> String {
         .filter(|disk| disk.missing || disk.state == "stopped");
     table(&["MACHINE", "DISK", "STATE", "POINT", "AGE", "NAME HERE", "DESCRIPTION"], rows)
         + &missing.map(|disk| format!("  {}: {}\n", disk.name, reason(disk))).collect::<String>()
+        + &mappings(plan)
+}
+
+/// The commands that give the hosts here what they have at the source.
+fn mappings(plan: &RecoveryPlan) -> String {
+    let mut text = String::new();
+    let disks = plan.machines.iter().flat_map(|machine| &machine.disks);
+    for disk in disks.filter(|disk| ["ready", "promoting", "promoted"].contains(&disk.state.as_str())) {
+        for mapping in &disk.mappings {
+            let lun = mapping.lun.map(|lun| format!(" --lun {lun}")).unwrap_or_default();
+            let mode = if mapping.read_only { " --read-only" } else { "" };
+            text += &format!("  gemel access allow {} {}{lun}{mode}\n", disk.name, mapping.initiator);
+        }
+    }
+    if text.is_empty() { text } else { format!("To map the promoted disks as at the source:\n{text}") }
 }
 
 pub(super) fn reason(disk: &RecoveryDisk) -> &str {

@@ -224,8 +224,8 @@ pub async fn run(client: &mut Client, output: Output, verb: ReplicationVerb) -> 
         ReplicationVerb::Accept { label: Some(label), from, confirm, .. } => {
             recovery::accept(client, label, from, confirm).await?
         }
-        ReplicationVerb::Promote { volume, confirm, .. } => {
-            promote(client, &volume.unwrap_or_default(), confirm).await?
+        ReplicationVerb::Promote { volume, options, confirm, .. } => {
+            promote(client, &volume.unwrap_or_default(), options.partial, confirm).await?
         }
         ReplicationVerb::Reverse { volume, to, confirm, wait, .. } => {
             let volume = volume.unwrap_or_default();
@@ -252,7 +252,12 @@ pub(super) async fn list(client: &mut Client, volume: &str) -> Result<Listed, Cl
     Ok(client.list_replications(ListReplicationsRequest { volume: volume.to_owned() }).await?)
 }
 
-async fn promote(client: &mut Client, volume: &str, confirm: Option<String>) -> Result<Listed, CliError> {
+async fn promote(
+    client: &mut Client,
+    volume: &str,
+    partial: bool,
+    confirm: Option<String>,
+) -> Result<Listed, CliError> {
     let before = list(client, volume).await?.into_inner().replications;
     let effect = match before.iter().any(|replication| replication.role == "source") {
         true => {
@@ -263,7 +268,8 @@ async fn promote(client: &mut Client, volume: &str, confirm: Option<String>) -> 
         }
     };
     prompt::confirm_by_name(client, volume, confirm, || format!("{}{effect}", replications(&before)))?;
-    let mut listed = client.promote_replica(PromoteReplicaRequest { volume: volume.to_owned() }).await?;
+    let mut listed =
+        client.promote_replica(PromoteReplicaRequest { volume: volume.to_owned(), partial }).await?;
     let mut watch = StallDetector::default();
     while let Some(slow) =
         listed.get_ref().replications.iter().find(|replication| replication.role == "promoting")

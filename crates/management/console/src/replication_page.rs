@@ -105,6 +105,11 @@ fn row(page: &Page, own: &Replication, remotes: &[Remote]) -> Vec<Html> {
         .help("console-remove-replication-help");
     let promote = || {
         dialog("promote_replica", "console-promote-title", "console-promote")
+            .fields(
+                own.snapshot
+                    .starts_with("before-replication-")
+                    .then(|| Field::check("partial", "console-promote-as-it-was")),
+            )
             .danger(volume, "console-promote-warning")
     };
     let accept = || {

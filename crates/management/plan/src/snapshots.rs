@@ -19,7 +19,7 @@ use gemel_node::importing;
 use gemel_replication::all;
 use gemel_rpc::management as messages;
 use gemel_rpc::time::{show as show_time, show_seconds};
-use gemel_volume::snapshot::SnapshotRecord;
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 pub enum NewSnapshot {
     Known(VolumeName, VolumeSnapshot),
@@ -161,7 +161,7 @@ impl Planner for messages::RollBackSnapshotRequest {
         await_imports(plan, [&*record])?;
         let sessions = if self.force { None } else { plan.sessions([id].into())?.remove(&id) };
         let to = match self.at_ms {
-            Some(at_ms) => plan.recovery_point_at(id, at_ms)?,
+            Some(at_ms) => point_at(plan, &record, at_ms)?,
             None => named(plan, &record, &self.name)?,
         };
         plan.check_fits(to.clone())?;
@@ -199,6 +199,23 @@ pub(crate) fn rewrite(
     }
     plan.act(growth.iter().any(|(_, bytes)| *bytes > 0).then_some(Change::Grow(growth)));
     Ok(())
+}
+
+/// The point for a time. The plan says which, unless it is one of the window.
+pub(crate) fn point_at(
+    plan: &mut Plan,
+    record: &VolumeRecord,
+    at_ms: u64,
+) -> Result<VolumeSnapshot, Refusal> {
+    let point = plan.recovery_point_at(record.id, at_ms)?;
+    if !matches!(point.record.kind, SnapshotKind::Moment { .. }) {
+        plan.warn([uses_snapshot(&record.name, &point.record.name, point.record.taken_unix_ms)]);
+    }
+    Ok(point)
+}
+
+pub(crate) fn uses_snapshot(volume: &VolumeName, snapshot: &str, taken_ms: u64) -> gemel_message::Message {
+    message!("recovery-time-uses-snapshot", volume, snapshot, time = show_seconds(taken_ms))
 }
 
 pub(crate) fn named(plan: &mut Plan, record: &VolumeRecord, name: &str) -> Result<VolumeSnapshot, Refusal> {

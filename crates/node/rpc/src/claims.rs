@@ -33,7 +33,7 @@ pub const DESCRIPTION_PREFIX: &str = "Kubernetes claim ";
 pub fn keeps_volume(kind: &str, name: &str) -> bool {
     let is_temporary =
         ["replication-", "export-", "clone-", "before-import-"].iter().any(|prefix| name.starts_with(prefix));
-    kind == "manual" && !is_temporary
+    ["manual", "replication", "rollback"].contains(&kind) && !is_temporary
 }
 
 /// The namespace and the name, unchecked. An earlier release of the driver has recorded them only in the description.

@@ -62,7 +62,14 @@ impl Fixture {
                 let now = self.run(&machine, &command.replace('_', " "));
                 let recorded =
                     fs::read_to_string(self.expected(&format!("lists/{machine}/{command}"))).unwrap();
-                for item in parse_lines(&recorded) {
+                for mut item in parse_lines(&recorded) {
+                    // Up to 1.1.0, these were listed as manual.
+                    for (prefix, kind) in [("replication-", "replication"), ("before-rollback-", "rollback")]
+                    {
+                        if command == "snapshot_list" && text(&item["name"]).starts_with(prefix) {
+                            item["kind"] = kind.into();
+                        }
+                    }
                     let nearest = now.iter().map(|listed| differences(&item, listed)).min_by_key(Vec::len);
                     if nearest.as_ref().is_none_or(|differences| !differences.is_empty()) {
                         lost.push(format!("{command} at {machine}, {}: {nearest:?}", item["name"]));

@@ -163,7 +163,20 @@ impl Model {
             None if act.verb() == "volume migrate" => file("full.raw"),
             None if act.has("--at") => {
                 let point = volume.and_then(|volume| self.volumes[volume.wwid()].point.clone());
-                point.map(|point| point.contents).unwrap_or_default()
+                let Some((point, volume)) = point.zip(volume) else { return Contents::default() };
+                let at_ms = time_ms(&point.time);
+                // Where no window covers the time, the last snapshot stands for it (snapshots.md, Point-in-time recovery).
+                let is_covered =
+                    volume.facts["kept_since_ms"].as_u64().is_some_and(|since_ms| since_ms <= at_ms);
+                let earlier = volume.snapshots.iter().filter(|snapshot| {
+                    !is_covered
+                        && snapshot.number("taken_ms") <= at_ms
+                        && ["manual", "schedule", "received"].contains(&snapshot.text("kind"))
+                });
+                match earlier.max_by_key(|snapshot| snapshot.number("taken_ms")) {
+                    Some(snapshot) => point.contents.or(&self.contents(Some(volume), snapshot.text("name"))),
+                    None => point.contents,
+                }
             }
             None => self.contents(volume, snapshot),
         }

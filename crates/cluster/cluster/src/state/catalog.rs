@@ -7,6 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::lun::MAX_LUN;
+use super::nvme::NAMESPACES;
+use super::tier::Tier;
 use gemel_message::message;
 use serde::{Deserialize, Serialize};
 
@@ -83,36 +86,87 @@ pub struct DiskSettings {
     /// `None` if it was never compressed.
     #[serde(skip_serializing_if = "is_zero")]
     compress: Option<bool>,
+    /// `None` if it is unknown. Since format 24, like the mappings.
+    #[serde(skip_serializing_if = "is_zero")]
+    tier: Option<Tier>,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub mappings: Vec<Mapping>,
+}
+
+/// A host or group that has a disk at its source. That grants nothing here.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mapping {
+    pub owner: AllowedInitiator,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub lun: Option<u16>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub is_read_only: bool,
 }
 
 impl DiskSettings {
-    /// Those of a volume.
-    pub fn of(record: &VolumeRecord) -> Self {
+    /// Those of a volume. A platform maps its disks by itself, so its hosts are left out.
+    pub fn of(state: &ControlState, record: &VolumeRecord) -> Self {
         let VolumeLimits { iops, bytes_per_second, quota_bytes, .. } = record.limits;
+        let owners =
+            record.access.iter().filter(|owner| state.has_entry(owner) && state.owner_of(owner).is_none());
+        let mappings = owners.take(MAX_MAPPINGS).map(|owner| Mapping {
+            owner: owner.clone(),
+            lun: state.shared_target(owner).and_then(|target| target.lun_of(record.id)),
+            is_read_only: record.read_only.contains(owner),
+        });
+        // A disk that has arrived without its tier must not reset that of its original.
+        let has_tier = record.tier != Tier::Auto
+            || state.is_original(record)
+            || state.settings_at_source(record).is_some_and(|received| received.tier.is_some());
         Self {
             iops,
             bytes_per_second,
             quota_bytes,
             schedules: record.snapshot_schedules.iter().collect(),
             compress: record.compress,
+            tier: has_tier.then_some(record.tier),
+            mappings: mappings.collect(),
         }
     }
 
-    /// The commands that give them to a volume. A remote has chosen the values, so those that this
-    /// cluster would reject are left out.
+    /// Leaves out what a state before format 24 cannot store.
+    pub fn fit(&mut self, state: &ControlState) {
+        if !state.counts_revisions() {
+            (self.tier, self.mappings) = Default::default();
+        }
+    }
+
+    /// The same, but no schedule keeps fewer snapshots than the volume's own, or protects them for less time.
+    fn keeping_snapshots_of(&self, record: &VolumeRecord) -> Self {
+        let mut settings = self.clone();
+        for own in record.snapshot_schedules.iter() {
+            for theirs in
+                settings.schedules.iter_mut().filter(|theirs| theirs.every_seconds == own.every_seconds)
+            {
+                theirs.keep = theirs.keep.max(own.keep);
+                theirs.protect_seconds = theirs.protect_seconds.max(own.protect_seconds);
+            }
+        }
+        settings
+    }
+
+    /// The commands that give them to a volume. A remote has chosen the values, so those that this cluster would reject are left out.
     pub fn commands(&self, record: &VolumeRecord, key: &super::VolumeKey) -> Vec<Command> {
-        let (&Self { iops, bytes_per_second, quota_bytes, .. }, own) = (self, Self::of(record));
+        let &Self { iops, bytes_per_second, quota_bytes, .. } = self;
         let (limits, mut commands) =
             (VolumeLimits { iops, bytes_per_second, quota_bytes, ..record.limits }, Vec::new());
+        if let Some(tier) = self.tier.filter(|tier| *tier != record.tier) {
+            commands.push(Command::SetVolumeTier { volume: key.clone(), tier });
+        }
         if limits != record.limits && limits.check().is_ok() {
             commands.push(Command::SetVolumeLimits { volume: key.clone(), limits });
         }
-        if let Some(is_on) = self.compress.filter(|is_on| *is_on != own.compress.unwrap_or(false)) {
+        if let Some(is_on) = self.compress.filter(|is_on| *is_on != record.is_compressed()) {
             commands.push(Command::SetCompression { volume: Some(key.clone()), is_on });
         }
         let schedules =
             self.schedules.iter().fold(SnapshotSchedules::default(), |all, schedule| all.with(*schedule));
-        if self.schedules != own.schedules && schedules.check(&record.name).is_ok() {
+        if schedules != record.snapshot_schedules && schedules.check(&record.name).is_ok() {
             commands.push(Command::SetSnapshotSchedule { volume: key.clone(), schedule: None });
             commands.extend(
                 schedules
@@ -201,10 +255,9 @@ impl Entry {
             && self.labels.iter().all(|(key, value)| !value.is_empty() && is_label(key, value))
             && is_line(&self.description, MAX_DESCRIPTION_CHARS)
             && is_line(&self.machine, MAX_MACHINE_CHARS)
-            && self
-                .settings
-                .as_ref()
-                .is_none_or(|settings| settings.schedules.len() <= MAX_ANNOUNCED_SCHEDULES)
+            && self.settings.as_ref().is_none_or(|settings| {
+                settings.schedules.len() <= MAX_ANNOUNCED_SCHEDULES && settings.mappings.len() <= MAX_MAPPINGS
+            })
     }
 
     fn text_bytes(&self) -> usize {
@@ -253,7 +306,11 @@ impl Entry {
         described
             .into_iter()
             .chain(record.access.iter().filter(is_platforms).map(deny))
-            .chain(self.settings.iter().flat_map(|settings| settings.commands(record, &key)))
+            .chain(self.settings.iter().flat_map(|settings| match state.is_original(record) {
+                // The other site may have less space. Its choice must not delete the snapshots here.
+                true => settings.keeping_snapshots_of(record).commands(record, &key),
+                false => settings.commands(record, &key),
+            }))
             .collect()
     }
 }
@@ -269,6 +326,26 @@ impl ControlState {
     /// What the remote has said about the other end of a replication.
     pub fn catalog_entry(&self, own: &Replication) -> Option<&Entry> {
         self.catalog(&own.remote).entries.get(&own.id?)
+    }
+
+    /// The number that a disk has at its source, if a host or group can get it here and knows the disk by no other.
+    pub fn lun_at_source(&self, record: &VolumeRecord, owner: &AllowedInitiator) -> Option<u16> {
+        let mappings =
+            self.settings_at_source(record)?.mappings.iter().filter(|mapping| mapping.lun.is_some());
+        let lun = mappings.min_by_key(|mapping| mapping.owner != *owner)?.lun?;
+        let mut known =
+            self.shared_target(owner).into_iter().flat_map(|target| target.luns().chain(target.retired()));
+        let is_valid = lun <= MAX_LUN && (lun < NAMESPACES || !record.is_nvme);
+        (is_valid && known.all(|(number, volume)| number != lun && volume != record.id)).then_some(lun)
+    }
+
+    fn settings_at_source(&self, record: &VolumeRecord) -> Option<&DiskSettings> {
+        self.catalog_entry(record.replication.as_ref()?)?.settings.as_ref()
+    }
+
+    /// Whether a volume was created here, and does not stand in for one of a remote.
+    fn is_original(&self, record: &VolumeRecord) -> bool {
+        record.replication.as_ref().is_none_or(|own| own.id == Some(self.volume_uuid(record)))
     }
 
     pub(super) fn change_catalog(&mut self, command: CatalogCommand) -> Result<Outcome, Rejection> {
@@ -353,6 +430,8 @@ fn marks(record: &VolumeRecord) -> impl Iterator<Item = (String, String)> {
 const MAX_MACHINE_CHARS: usize = 384;
 /// More than a volume can have.
 const MAX_ANNOUNCED_SCHEDULES: usize = 16;
+/// Of one disk. They count toward the size of an announcement.
+const MAX_MAPPINGS: usize = 4;
 /// As many as a remote has replicas.
 const MAX_DEPARTURES: usize = 2048;
 /// The earlier entries of one replica, and their text. One is always kept.

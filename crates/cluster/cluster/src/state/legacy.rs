@@ -49,6 +49,8 @@ pub(super) enum Rule {
     OneRecord,
     /// A command names its volume by ID.
     CommandsById,
+    /// A volume remembers when it was promoted.
+    PromotionTimes,
 }
 
 impl Rule {
@@ -59,7 +61,11 @@ impl Rule {
             Self::DeferredDeletion | Self::OriginOfEmptyClone => 21,
             Self::RedoneMirroring | Self::CompressedClones | Self::IdleVolumesCountByData => 22,
             Self::MigrationOnNewPool | Self::ForcedRevision | Self::MovedEntries => 23,
-            Self::RetiredTargets | Self::FormerLabels | Self::OneRecord | Self::CommandsById => 24,
+            Self::RetiredTargets
+            | Self::FormerLabels
+            | Self::OneRecord
+            | Self::CommandsById
+            | Self::PromotionTimes => 24,
         }
     }
 }

@@ -98,6 +98,9 @@ pub struct RoleHistory {
     /// A snapshot with writes that the remote has never received, and whether no disaster explains that.
     #[serde(skip_serializing_if = "is_zero")]
     pub unsent: Option<(String, bool)>,
+    /// When its last promotions began, in milliseconds since the Unix epoch. What hosts wrote afterwards is in no point that it had then.
+    #[serde(skip_serializing_if = "is_zero")]
+    promotions_unix_ms: Vec<u64>,
     /// The shortest of a replica's earlier objectives, if its source has changed that.
     #[serde(rename = "first_objective_seconds", skip_serializing_if = "is_zero")]
     shortest_objective_seconds: Option<u64>,
@@ -152,6 +155,13 @@ pub enum ThirdSiteCommand {
 impl From<ThirdSiteCommand> for Command {
     fn from(command: ThirdSiteCommand) -> Self {
         Self::ThirdSite(Box::new(command))
+    }
+}
+
+impl RoleHistory {
+    /// Whether the volume was promoted after a recovery point had arrived, and before a time. The promotion's own second counts as earlier.
+    pub fn was_promoted_between(&self, arrived_ms: u64, at_ms: u64) -> bool {
+        self.promotions_unix_ms.iter().any(|ms| arrived_ms <= *ms && ms.next_multiple_of(1000) < at_ms)
     }
 }
 
@@ -303,8 +313,14 @@ impl ControlState {
         }
         if old.is_read_only() != new.is_read_only() {
             let arrived_after = (new.role == ReplicationRole::Promoted).then_some(self.last_volume_id);
+            let mut promotions_unix_ms = history.promotions_unix_ms;
+            if old.is_read_only() && !self.predates(super::legacy::Rule::PromotionTimes) {
+                promotions_unix_ms.push(new.since_unix_ms);
+                promotions_unix_ms.drain(..promotions_unix_ms.len().saturating_sub(MAX_PROMOTIONS));
+            }
             history = RoleHistory {
                 arrived_after,
+                promotions_unix_ms,
                 last_arrival: arrived_after
                     .map(|last| (self.switch_of(volume).is_some(), last))
                     .or(history.last_arrival),
@@ -354,3 +370,5 @@ fn make_room<T>(
 }
 
 const MAX_LABELS: usize = 64;
+
+const MAX_PROMOTIONS: usize = 32;

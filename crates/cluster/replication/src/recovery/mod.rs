@@ -2,6 +2,7 @@
 //!
 //! [`plan`] reads only the control state, and changes nothing. Its guarantees:
 //! - the ready disks of a machine have the same cut, unless [`Selection::may_mix_points`];
+//! - a machine has every disk of its cut, also one that the source has deleted since;
 //! - no two ready disks have the same name, and none has the name of a volume that cannot give way;
 //! - every disk that the source has announced is listed, with the reason if it is left out.
 
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::catalog::entry_of;
 use super::incoming::{awaited_copy, is_taking_copy, origin_of};
 use super::records::by_identity;
+use super::timeline::Arrival;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{PolicyName, RemoteName, VolumeName};
 use gemel_cluster::state::catalog::{Departure, Entry};
@@ -45,6 +47,8 @@ pub struct Selection {
     pub timelines: Option<crate::timeline::Timelines>,
     /// Only these disks, whatever their labels, and the deleted ones that have the label.
     pub only: Option<BTreeSet<ClusterUuid>>,
+    /// Only these volumes, whatever the source has done with them since.
+    pub volumes: Option<BTreeSet<VolumeId>>,
 }
 
 /// What a promotion would do.
@@ -186,6 +190,11 @@ impl DiskState {
         matches!(self, Self::Deleted | Self::Stopped | Self::Replaced)
     }
 
+    /// Whether it gets its name.
+    fn is_usable(self) -> bool {
+        self.has_begun() || matches!(self, Self::Ready | Self::NotSent)
+    }
+
     fn has_begun(self) -> bool {
         matches!(self, Self::Promoting | Self::Promoted)
     }
@@ -197,6 +206,31 @@ pub fn plan(state: &ControlState, selection: &Selection) -> Plan {
         Ok((cleared, _)) => plan_as_is(&cleared, selection),
         Err(_) => plan_as_is(state, selection),
     }
+}
+
+/// Refuses a time at which a selected disk was in use at this site, or had not been received again since.
+///
+/// # Errors
+/// With the nearest times that have recovery points.
+pub fn check_time(state: &ControlState, selection: &Selection) -> Result<(), crate::Failure> {
+    let Some((timelines, at_ms)) = selection.timelines.as_ref().zip(selection.catalog_at_ms) else {
+        return Ok(());
+    };
+    let gap = |disk: &Disk| {
+        let (id, point) = disk.point.as_ref().filter(|_| disk.state == DiskState::Ready)?;
+        let arrivals = timelines.get(id)?;
+        let own = arrivals.iter().find(|arrival| arrival.point.version == point.version)?;
+        let show = |arrival: &Arrival| crate::points::show_time(arrival.unix_ms.next_multiple_of(1000));
+        let nearest = std::iter::once(own).chain(arrivals.iter().find(|arrival| arrival.unix_ms > at_ms));
+        state.role_history(*id).was_promoted_between(own.unix_ms, at_ms).then(|| {
+            let times = Vec::from_iter(nearest.map(show)).join(", ");
+            gemel_message::message!("recovery-time-during-stay", volume = disk.entry.name, times)
+        })
+    };
+    plan(state, selection)
+        .disks()
+        .find_map(gap)
+        .map_or(Ok(()), |reason| Err(crate::admission::refused(reason)))
 }
 
 /// The replicas that were one machine with this one at a time. An intruder may have split their group since.
@@ -227,20 +261,37 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
                 is_listed(disk) || disk.state == DiskState::Deleted && selection.matches(&disk.entry.labels)
             });
         }
+        if let Some(volumes) = &selection.volumes {
+            disks.retain(|disk| disk.volume.is_some_and(|id| volumes.contains(&id)));
+        }
         keep_unreplaced(state, &mut disks);
         mark_replaced(&mut disks);
+        let usable = disks.iter().filter(|disk| disk.state.is_usable());
+        let mut names = BTreeSet::from_iter(usable.map(|disk| disk.entry.name.clone()));
         let mut machines: BTreeMap<(String, Option<PolicyName>), Vec<Disk>> = BTreeMap::new();
         for disk in disks {
             machines.entry((disk.entry.machine.clone(), disk.entry.policy.clone())).or_default().push(disk);
         }
         for ((name, _), mut disks) in machines {
             if selection.only.is_none()
+                && selection.volumes.is_none()
                 && disks.iter().all(|disk| disk.state.is_former() || !selection.matches(&disk.entry.labels))
             {
                 disks.retain(|disk| selection.matches(&disk.entry.labels));
             }
             go_back(&mut disks, selection);
-            let point_unix_ms = choose_point(&mut disks, selection.may_mix_points);
+            let chosen = choose_point(&mut disks, selection.may_mix_points);
+            let has_left = |disk: &&mut Disk| {
+                matches!(disk.state, DiskState::Deleted | DiskState::Stopped)
+                    && (selection.only.is_none() || is_listed(disk))
+            };
+            for disk in disks.iter_mut().filter(has_left) {
+                let point = chosen.and_then(|(cut, _)| point_of_cut(disk, selection, cut));
+                if point.is_some() && names.insert(disk.entry.name.clone()) {
+                    (disk.point, disk.state) = (point, DiskState::Ready);
+                }
+            }
+            let point_unix_ms = chosen.map(|(_, unix_ms)| unix_ms);
             if !disks.is_empty() {
                 plan.machines.push(Machine { remote: remote.clone(), name, point_unix_ms, disks });
             }
@@ -320,7 +371,8 @@ fn disk_of(
         .or(handed_over.map(|point| (record.id, point)));
     let departure = known.and_then(|entry| entry.departure);
     let is_regarded = |ms: u64| selection.deleted_since_ms.is_none_or(|since| ms < since);
-    let departure = departure.filter(|(_, ms)| point.is_none() || is_regarded(*ms));
+    let departure =
+        departure.filter(|(_, ms)| selection.volumes.is_none() && (point.is_none() || is_regarded(*ms)));
     let disk_state = match (&own.role, departure) {
         // Promoting a disk that had left its machine has not begun that machine's recovery.
         (ReplicationRole::Promoted, Some((_, ms))) if ms < own.since_unix_ms && is_regarded(ms) => {
@@ -354,8 +406,8 @@ fn disk_of(
     }
     let entry = match known {
         Some(known) if disk_state == DiskState::NotSent => as_it_was(state, record, known),
-        // A disk that is chosen by its name here keeps that name.
-        Some(known) if selection.key.is_empty() => Entry { name: record.name.clone(), ..known.clone() },
+        // This cluster's own labels may put a disk that is chosen by name in a scope or under a policy.
+        Some(known) if selection.key.is_empty() => known.additions_to(record),
         Some(known) if !disk_state.has_begun() => known.clone(),
         Some(known) => {
             Entry { machine: known.machine.clone(), policy: known.policy.clone(), ..entry_of(record) }
@@ -370,6 +422,7 @@ fn disk_of(
             Entry { name, machine: first.name.to_string(), ..entry_of(record) }
         }
     };
+    let entry = if selection.key.is_empty() { Entry { name: record.name.clone(), ..entry } } else { entry };
     Some(Disk { id: own.id, entry, volume: Some(record.id), point, state: disk_state })
 }
 
@@ -449,18 +502,26 @@ fn mark_replaced(disks: &mut [Disk]) {
     };
     disks.sort_by(|one, other| one.entry.name.cmp(&other.entry.name).then(rank(other).cmp(&rank(one))));
     for namesakes in disks.chunk_by_mut(|one, other| one.entry.name == other.entry.name) {
-        let is_usable =
-            |state: DiskState| state.has_begun() || matches!(state, DiskState::Ready | DiskState::NotSent);
         namesakes
             .iter_mut()
-            .filter(|disk| is_usable(disk.state))
+            .filter(|disk| disk.state.is_usable())
             .skip(1)
             .for_each(|disk| disk.state = DiskState::Replaced);
     }
 }
 
-/// Chooses the cut that the most current disks have, and returns its time. No cut fits disks that hosts may have written.
-fn choose_point(disks: &mut [Disk], may_mix: bool) -> Option<u64> {
+/// A disk's part of a cut, if it has taken part in that.
+fn point_of_cut(disk: &Disk, selection: &Selection, cut: u32) -> Option<(VolumeId, ReceivedPoint)> {
+    let earlier = || {
+        let arrivals = selection.timelines.as_ref()?.get(&disk.volume?)?;
+        disk.volume
+            .zip(arrivals.iter().map(|arrival| &arrival.point).rfind(|point| point.cut == Some(cut)).cloned())
+    };
+    earlier().or_else(|| disk.point.clone().filter(|(_, point)| point.cut == Some(cut)))
+}
+
+/// Chooses the cut that the most current disks have, and returns it with its time. No cut fits disks that hosts may have written.
+fn choose_point(disks: &mut [Disk], may_mix: bool) -> Option<(u32, u64)> {
     let mut cuts: BTreeMap<Option<u32>, (usize, usize, u64)> = BTreeMap::new();
     for disk in disks.iter().filter(|disk| disk.state == DiskState::Ready) {
         let Some((_, point)) = &disk.point else { continue };
@@ -475,7 +536,7 @@ fn choose_point(disks: &mut [Disk], may_mix: bool) -> Option<u64> {
             disk.state = DiskState::OtherPoint;
         }
     }
-    chosen.map(|(_, (_, _, unix_ms))| unix_ms)
+    chosen.and_then(|(cut, (_, _, unix_ms))| Some((cut?, unix_ms)))
 }
 
 /// Leaves out each machine with a disk that cannot have its name. Returns whether there was any.

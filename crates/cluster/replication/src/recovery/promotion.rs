@@ -3,15 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::rehearsal::clear_selection;
+use super::rehearsal::{clear_selection, renamed_replica};
 use super::{Disk, DiskState, Plan, Selection, plan};
 use crate::Draft;
 use crate::Failure;
 use crate::admission::refused;
+use crate::incoming::{awaited_copy, origin_of};
 use crate::names::{aside, has_spare_name};
-use crate::records::{Group, record_in, superseded};
-use crate::roles::begin_promotion;
+use crate::records::{Group, group_of, record_in, superseded};
+use crate::roles::{begin_promotion, find_ordinary};
 use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::catalog::CatalogCommand;
 use gemel_cluster::state::third_site::SwitchPhase;
 use gemel_cluster::state::volume::VolumeRecord;
@@ -48,6 +50,39 @@ pub fn promote_selection(
         );
         Ok((plan, commands))
     })
+}
+
+/// The same for a volume, and for the members of its group that have its recovery point. They keep their names. A source takes the
+/// recovery point of its incoming copy.
+///
+/// # Errors
+/// If there is no such recovery point, or hosts use a source. Unless `is_partial`, if a member has only its own former data.
+pub fn promote_volume(draft: &mut dyn Draft, volume: &VolumeName, is_partial: bool) -> Result<Plan, Failure> {
+    let state = draft.state();
+    let volume = renamed_replica(&state, volume).map_or(volume, |record| &record.name);
+    let id = find_ordinary(&state, volume)?.0.id;
+    let (own, copy) = (record_in(&state, id)?.1, awaited_copy(&state, id));
+    if own.source().is_some() && copy.is_none() {
+        return Err(refused(message!("replication-not-a-replica", volume)));
+    }
+    let holder = copy.filter(|copy| state.replication(*copy).is_some_and(|copy| copy.shown().is_some()));
+    let group = group_of(&state, holder.unwrap_or(id))?.into_keys();
+    let selection =
+        |volumes| Selection { volumes: Some(volumes), may_mix_points: true, ..Selection::default() };
+    let all = plan(
+        &state,
+        &selection(group.map(|id| origin_of(&state, id).map_or(id, |(origin, _)| origin.id)).collect()),
+    );
+    let usable = || all.disks().filter(|disk| disk.state.is_usable());
+    let named = usable()
+        .find(|disk| disk.volume == Some(id))
+        .ok_or_else(|| refused(message!("replica-has-no-point", volume)))?;
+    if let Some(disk) = usable().find(|disk| disk.state == DiskState::NotSent && !is_partial) {
+        return Err(refused(message!("replica-not-sent", volume = disk.entry.name)));
+    }
+    let cut = |disk: &Disk| disk.point.as_ref().map(|(_, point)| point.cut);
+    let members = usable().filter(|disk| cut(disk).zip(cut(named)).is_none_or(|(one, other)| one == other));
+    promote_selection(draft, &selection(members.filter_map(|disk| disk.volume).collect()), is_partial, None)
 }
 
 fn check(plan: &Plan, selection: &Selection, is_partial: bool) -> Result<(), Failure> {
@@ -114,8 +149,8 @@ pub(super) fn begin(
     Ok(commands)
 }
 
-/// The volumes that get a spare name: those that have the name of another disk, and deleted disks, whose names the platform may use
-/// again. It would also see a deleted disk that was in use here before.
+/// The volumes that get a spare name: those that have the name of another disk, and deleted or empty disks, whose names the platform
+/// may use again. It would also see a deleted disk that was in use here before.
 fn set_aside<'a>(
     state: &'a ControlState,
     plan: &Plan,
@@ -128,6 +163,9 @@ fn set_aside<'a>(
         DiskState::Deleted => state
             .volume_by_id(disk.volume?)
             .filter(|record| !has_spare_name(state, record) || selection.matches(&record.shown_labels())),
+        DiskState::NoPoint => state
+            .volume_by_id(disk.volume?)
+            .filter(|record| record.is_replica() && !has_spare_name(state, record)),
         _ => None,
     });
     found.map(|record| (record.id, record)).collect()

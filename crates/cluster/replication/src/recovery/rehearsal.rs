@@ -204,17 +204,6 @@ pub(super) fn clear_selection<'a>(state: &'a ControlState, selection: &Selection
     clear(state, &labels.unwrap_or_default())
 }
 
-/// Withdraws the rehearsals of these replicas.
-pub(crate) fn clear_replicas<'a>(state: &'a ControlState, replicas: &[VolumeId]) -> Cleared<'a> {
-    clear(
-        state,
-        &running(state)
-            .filter(|member| replicas.contains(&member.origin))
-            .map(|member| member.label)
-            .collect(),
-    )
-}
-
 fn clear<'a>(state: &'a ControlState, labels: &BTreeSet<&str>) -> Cleared<'a> {
     if labels.is_empty() {
         return Ok((Cow::Borrowed(state), Vec::new()));

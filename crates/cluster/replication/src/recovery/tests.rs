@@ -130,10 +130,14 @@ impl Third {
 
     /// Begins the promotion, and returns the names and numbers of labels.
     fn promote(&mut self) -> String {
+        self.promote_selected(&selection())
+    }
+
+    fn promote_selected(&mut self, selection: &Selection) -> String {
         let mut records =
             self.0.replications().map(|(record, replication)| (record.id, replication.clone())).collect();
         let mut commands =
-            promotion::begin(&self.0, (&plan(&self.0, &selection()), &selection()), &mut records, 1).unwrap();
+            promotion::begin(&self.0, (&plan(&self.0, selection), selection), &mut records, 1).unwrap();
         let swap = records
             .into_iter()
             .map(|(id, replication)| (id, (Some(replication.revision), Some(replication))));
@@ -167,6 +171,10 @@ fn campus() -> RemoteName {
     "campus".parse().unwrap()
 }
 
+fn by_name(volume: VolumeId) -> Selection {
+    Selection { volumes: Some([volume].into()), ..Selection::default() }
+}
+
 fn selection() -> Selection {
     Selection { key: "platform".to_owned(), value: "pve".to_owned(), ..Selection::default() }
 }
@@ -181,6 +189,16 @@ fn a_name_goes_to_the_current_disk_and_deleted_ones_return_only_on_request() {
     assert_eq!(third.planned(Some(100)), "a0#2 ready, a0#1 replaced, b0#3 ready");
     assert_eq!(third.promote(), "a0.01010101:0 a0:1 b0.03030303:0", "the platform can use b0 again");
     assert_eq!(third.promote(), "a0.01010101:0 a0:1 b0.03030303:0");
+}
+
+#[test]
+fn a_machine_has_the_disks_of_its_point_although_they_were_deleted_since() {
+    let mut third = Third::with(&[(1, "a0", 5), (2, "a1", 5), (3, "a2", 4), (4, "b0", 7), (5, "b1", 7)]);
+    third.learn(&[(1, "a0"), (2, "a1"), (3, "a2"), (4, "b0"), (5, "b1")], &[]);
+    third.learn(&[(1, "a0")], &[2, 3, 4, 5]);
+    assert_eq!(third.planned(None), "a0#1 ready, a1#2 ready, a2#3 deleted, b0#4 deleted, b1#5 deleted");
+    let switched = Selection { only: Some([ClusterUuid([1; 16])].into()), ..selection() };
+    assert!(third.plan_of(&switched).starts_with("a0#1 ready, a1#2 deleted"), "a switch has the last data");
 }
 
 #[test]
@@ -230,8 +248,7 @@ fn a_promoted_disk_is_scratch_only_if_its_source_is() {
         third.receive(&all, 100);
         third.apply(Command::DescribeVolume { volume: "a0".parse().unwrap(), description: None, labels });
         if is_named {
-            let commands = crate::roles::description(&third.0, VolumeId(1), true).unwrap();
-            third.apply(Command::Batch(commands));
+            third.promote_selected(&by_name(VolumeId(1)));
         } else {
             third.promote();
         }
@@ -246,8 +263,7 @@ fn a_promotion_by_name_keeps_the_labels_that_the_replica_has() {
     let (id, labels) =
         (VolumeId(third.0.last_volume_id()), [("platform".to_owned(), "standby".to_owned())].into());
     third.apply(Command::DescribeVolume { volume: "a0".parse().unwrap(), description: None, labels });
-    let commands = crate::roles::description(&third.0, id, true).unwrap();
-    third.apply(Command::Batch(commands));
+    third.promote_selected(&by_name(id));
     assert_eq!(third.0.volume_by_id(id).unwrap().labels["platform"], "standby");
 }
 

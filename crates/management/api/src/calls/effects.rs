@@ -101,16 +101,15 @@ impl Authority<'_> {
         }
     }
 
-    /// Whether a policy applies by the scope's label or, with `may_choose`, by a driver's. If its labels form the groups, only
-    /// the first counts: the volume joins that group.
+    /// Whether a policy applies by the scope's label or, with `may_choose`, by a driver's. If its labels form the groups, that must
+    /// hold for each: the volume joins all their groups.
     fn is_offered(self, policy: &Policy, labels: &Labels, may_choose: bool) -> bool {
         let Some(scope) = self.scope else { return false };
-        let count =
-            if policy.rules.is_consistent && policy.rules.group_by.is_none() { 1 } else { usize::MAX };
-        policy
-            .labels_among(labels)
-            .take(count)
-            .any(|(key, _)| scope.key == *key || may_choose && is_driver_key(key))
+        let offered = Vec::from_iter(
+            policy.labels_among(labels).map(|(key, _)| scope.key == *key || may_choose && is_driver_key(key)),
+        );
+        let forms_groups = policy.rules.is_consistent && policy.rules.group_by.is_none();
+        offered.contains(&true) && !(forms_groups && offered.contains(&false))
     }
 
     fn check_change(
@@ -133,9 +132,10 @@ impl Authority<'_> {
         let is_regrouped = match &policy.rules.group_by {
             Some(key) => before.labels.get(key) != after.labels.get(key) && !is_driver,
             None => {
-                let groups = [policy.label_of(before), policy.label_of(after)];
-                let is_by_driver = may_join && groups.iter().flatten().any(|(key, _)| is_driver_key(key));
-                policy.rules.is_consistent && groups[0] != groups[1] && !is_by_driver
+                let [old, new] =
+                    [before, after].map(|record| Vec::from_iter(policy.labels_among(&record.labels)));
+                let is_by_driver = may_join && old.iter().chain(&new).any(|(key, _)| is_driver_key(key));
+                policy.rules.is_consistent && old != new && !is_by_driver
             }
         };
         match (policy.covers(before), policy.covers(after)) {

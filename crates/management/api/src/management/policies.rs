@@ -129,7 +129,7 @@ impl ManagementService {
         let schedules = async {
             let take_group = async |request, mark| {
                 let reach = async |node| self.forwarding_client(Some(node), false).await;
-                self.control.snapshots.take_group(request, Some(mark), reach).await.map(drop)
+                self.control.snapshots.take_group(request, Some(mark), reach).await
             };
             let policies = &self.control.policies;
             tokio::join!(
@@ -143,7 +143,11 @@ impl ManagementService {
                 .runner()
                 .repeat(TICK, async || {
                     let state = self.control.core.state();
-                    if state.policies().values().all(|policy| policy.rules.replication.is_none()) {
+                    let is_replicated =
+                        state.policies().values().any(|policy| policy.rules.replication.is_some());
+                    if !is_replicated
+                        && (state.policies().is_empty() || state.replications().next().is_none())
+                    {
                         return;
                     }
                     let followed = self

@@ -203,6 +203,7 @@ impl ManagementService {
                 )));
             }
             selection.timelines = Some(self.timelines(&plan(&state, &selection), false).await?);
+            gemel_replication::recovery::check_time(&state, &selection)?;
         }
         Ok(selection)
     }
@@ -245,7 +246,15 @@ pub(super) fn machine_message(state: &ControlState, machine: &Machine) -> messag
 
 fn disk_message(state: &ControlState, disk: &Disk) -> messages::RecoveryDisk {
     let record = disk.volume.and_then(|id| state.volume_by_id(id));
+    let mappings = disk.entry.settings.iter().flat_map(|settings| &settings.mappings);
+    let mappings =
+        mappings.filter(|mapping| state.has_entry(&mapping.owner)).map(|mapping| messages::SourceMapping {
+            initiator: mapping.owner.to_string(),
+            lun: mapping.lun.map(u32::from),
+            read_only: mapping.is_read_only,
+        });
     messages::RecoveryDisk {
+        mappings: mappings.collect(),
         name: disk.entry.name.to_string(),
         volume: record.map(|record| record.name.to_string()).unwrap_or_default(),
         state: disk.state.name().to_owned(),

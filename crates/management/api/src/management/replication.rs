@@ -155,7 +155,7 @@ impl Call for messages::PromoteReplicaRequest {
     const PLAN: Option<Carrier<Self>> = Some(carry_out);
 
     fn audit(&self) -> Option<String> {
-        audited(format!("replication promote {}", self.volume))
+        audited(format!("replication promote {}{}", self.volume, flag(self.partial, "partial")))
     }
 }
 

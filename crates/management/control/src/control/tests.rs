@@ -312,7 +312,7 @@ fn the_surplus_snapshots_of_a_policy_expire_although_none_can_be_taken() {
     runtime.block_on(async {
         tokio::select! {
             () = has_failed => {}
-            () = control.policies.follow_schedules(control.runner(), async |_, _| Ok(())) => unreachable!(),
+            () = control.policies.follow_schedules(control.runner(), async |_, _| Ok(Vec::new())) => unreachable!(),
             () = data_plane => panic!("the request queue was closed"),
         }
     });

@@ -20,6 +20,12 @@ pub(super) fn check_absent(
     selected_by: &[String],
 ) -> Result<(), Refusal> {
     let (state, mut absent, mut taken_ms) = (plan.state(), BTreeMap::new(), None);
+    let first =
+        sources.first().zip(wanted.volume_ids.first().and_then(|id| state.volume_by_id(VolumeId(*id))));
+    let snapshot = first.filter(|(source, _)| wanted.at_ms.is_some() && !source.name.starts_with("moment-"));
+    plan.warn(snapshot.map(|(source, record)| {
+        crate::snapshots::uses_snapshot(&record.name, &source.name, source.point.taken_unix_ms)
+    }));
     let lacks = |id: &VolumeId| {
         !wanted.volume_ids.contains(&id.0)
             && !state.volume_by_id(*id).is_some_and(|now| is_scratch(&now.labels))
@@ -39,7 +45,7 @@ pub(super) fn check_absent(
     }
     absent.retain(|id, _| lacks(id));
     let mut departed = BTreeMap::new();
-    if let Some(unix_ms) = wanted.at_ms.or(taken_ms) {
+    if let Some(unix_ms) = wanted.at_ms.filter(|_| snapshot.is_none()).or(taken_ms) {
         let members = |labels: &String| state.former_members(&Vec::from_iter(labels.lines()), unix_ms);
         departed.extend(selected_by.iter().flat_map(members).map(|former| (&former.volume, &former.name)));
     }

@@ -61,6 +61,8 @@ impl Planner for messages::AllowAccessRequest {
             plan.apply(Command::Hosts(condition))?;
         }
         let (force, keeps_formatting) = (self.force, self.keep_formatting);
+        let kept = plan.state().lun_at_source(&*plan.volume(volume.as_str())?, &initiator);
+        let lun = kept.filter(|_| lun == Some(LunChoice::Auto)).map(LunChoice::Number).or(lun);
         let is_changed = plan.apply(match (lun, entry()) {
             (Some(lun), (volume, owner)) => {
                 Command::Hosts(HostCommand::Map { volume, owner, lun, is_read_only, force, keeps_formatting })

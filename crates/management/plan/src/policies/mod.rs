@@ -1,9 +1,10 @@
 //! Protection policies: defining, attaching and showing them.
 
 pub mod calendar;
+pub mod groups;
 pub mod warnings;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use jiff::tz::TimeZone;
 
@@ -12,7 +13,6 @@ use gemel_cluster::name::{PolicyName, RemoteName, VolumeName};
 use gemel_cluster::state::Act;
 use gemel_cluster::state::policy::{Policy, PolicyCommand, PolicyReplication, PolicyRules, no_such_policy};
 use gemel_cluster::state::retention::RetentionSeconds;
-use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, message};
 use gemel_model::impact::Purpose;
@@ -76,9 +76,7 @@ impl Planner for messages::AttachPolicyRequest {
         if records.is_empty() && labels.is_empty() {
             return Err(Refusal::Invalid(message!("policy-attachment-empty")));
         }
-        plan.warn(
-            [warnings::attached_policy(&state, self), warnings::detached_policy(&state, self)].concat(),
-        );
+        plan.warn(warnings::detached_policy(&state, self));
         let subjects = [&self.volumes[..], &self.attached_labels].concat().join(", ");
         let message = match self.detach {
             true => message!("policy-detached", policy = name, subjects),
@@ -185,43 +183,6 @@ fn changed_rules(
     Ok(rules)
 }
 
-/// The volumes of a policy, in the groups in which they are snapshotted and replicated.
-pub fn groups_of<'a>(state: &'a ControlState, policy: &Policy) -> Vec<Vec<&'a VolumeRecord>> {
-    let covered = state
-        .live_volumes()
-        .filter(|record| policy.covers(record) && !record.is_replica() && !record.is_retired());
-    if let Some(key) = &policy.rules.group_by {
-        return grouped_by(key, covered, state, policy);
-    }
-    if !policy.rules.is_consistent {
-        return covered.map(|record| vec![record]).collect();
-    }
-    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    covered.for_each(|record| groups.entry(policy.label_of(record)).or_default().push(record));
-    groups.into_values().collect()
-}
-
-/// A volume without the label is a group of its own. A policy on several scopes keeps them apart, because each platform numbers
-/// its own machines.
-fn grouped_by<'a>(
-    key: &str,
-    volumes: impl Iterator<Item = &'a VolumeRecord>,
-    state: &ControlState,
-    policy: &Policy,
-) -> Vec<Vec<&'a VolumeRecord>> {
-    let is_scope = |label: &&(String, String)| {
-        state.scopes().any(|scope| scope.key == label.0 && scope.value == label.1)
-    };
-    let scopes: Vec<_> = policy.labels.iter().filter(is_scope).collect();
-    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for record in volumes {
-        let scope = scopes.iter().position(|(key, value)| record.labels.get(key) == Some(value));
-        let value = record.labels.get(key).ok_or(record.id);
-        groups.entry((scope.filter(|_| scopes.len() > 1), value)).or_default().push(record);
-    }
-    groups.into_values().collect()
-}
-
 fn policy_message(state: &ControlState, name: &PolicyName, policy: &Policy, now_ms: u64) -> messages::Policy {
     let Policy { rules, volumes, labels } = policy;
     let zone = calendar::zone(&rules.time_zone).unwrap_or(TimeZone::UTC);
@@ -239,7 +200,7 @@ fn policy_message(state: &ControlState, name: &PolicyName, policy: &Policy, now_
         replication_objective_seconds: replication.and_then(|replication| replication.objective_seconds),
         volumes: named.map(VolumeName::to_string).collect(),
         attached_labels: labels.iter().map(|(key, value)| format!("{key}={value}")).collect(),
-        volume_count: clamp(groups_of(state, policy).iter().map(|group| group.len() as u64).sum()),
+        volume_count: clamp(groups::covered(state, policy).count() as u64),
         next_ms: rules.schedules.iter().map(|schedule| calendar::due_times(schedule, &zone, now_ms).1).min(),
     }
 }

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{calendar, groups_of};
+use super::calendar;
+use super::groups::Groups;
 use gemel_cluster::name::PolicyName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::{Policy, PolicyReplication};
@@ -55,31 +56,6 @@ pub fn labels(state: &ControlState, volume: &str, labels: &BTreeMap<String, Stri
     state.policies_of(before).filter_map(warning).collect()
 }
 
-/// For giving labels to a volume, which may be a new one.
-pub fn joined_groups(state: &ControlState, volume: &str, labels: &BTreeMap<String, String>) -> Vec<Message> {
-    let record = find(state, volume);
-    let mut after = record.map(|record| record.labels.clone()).unwrap_or_default();
-    after.extend(labels.clone());
-    let warning = |(name, policy): (&PolicyName, &Policy)| {
-        policy.labels_among(labels).next()?;
-        let is_named = record.is_some_and(|record| policy.volumes.contains(&record.id));
-        overlap((name, policy), volume, is_named, &after)
-    };
-    state.policies().iter().filter_map(warning).collect()
-}
-
-/// For attaching a policy.
-pub fn attached_policy(state: &ControlState, request: &AttachPolicyRequest) -> Vec<Message> {
-    let known =
-        request.name.parse::<PolicyName>().ok().and_then(|name| state.policies().get_key_value(&name));
-    let Some((name, known)) = known.filter(|_| !request.detach) else { return Vec::new() };
-    let mut after = known.clone();
-    let labels = request.attached_labels.iter().filter_map(|text| text.split_once('='));
-    after.labels.extend(labels.map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned())));
-    after.volumes.extend(request.volumes.iter().filter_map(|volume| Some(find(state, volume)?.id)));
-    Vec::from_iter(first_overlap(state, name, &after))
-}
-
 /// For setting up a replication by hand.
 pub fn added_replication(state: &ControlState, request: &AddReplicationRequest) -> Vec<Message> {
     let warning = |volume: &String| {
@@ -87,7 +63,8 @@ pub fn added_replication(state: &ControlState, request: &AddReplicationRequest) 
         if wanted.remote.as_str() != request.remote {
             return Some(message!("policy-replication-displaced", policy, volume, remote = wanted.remote));
         }
-        let group = groups_of(state, own)
+        let group = Groups::of(state)
+            .in_policy(own)
             .into_iter()
             .find(|group| group.iter().any(|record| record.name.as_str() == volume))?;
         let is_split = group.iter().any(|record| !request.volumes.contains(&record.name.to_string()));
@@ -136,9 +113,8 @@ pub fn removed_remote(state: &ControlState, remote: &str) -> Vec<Message> {
 /// For a change of a policy that may do something else than the caller expects.
 pub fn changed_policy(state: &ControlState, request: &SetPolicyRequest) -> Vec<Message> {
     let known = request.name.parse::<PolicyName>().ok().and_then(|name| state.policies().get(&name));
-    let mut warnings = Vec::from_iter(regrouped(state, request));
     let known = known.filter(|_| request.existing);
-    warnings.extend(unusable_schedule(known, request));
+    let mut warnings = Vec::from_iter(unusable_schedule(known, request));
     let Some(Policy { rules, .. }) = known else { return warnings };
     let all = || request.schedules.iter().chain(&request.schedule);
     let parsed = all().filter_map(|given| calendar::parse_change(given, &rules.schedules).ok());
@@ -199,40 +175,6 @@ pub fn detached_policy(state: &ControlState, request: &AttachPolicyRequest) -> V
             message!("policy-not-attached", policy = request.name, subject = subject.escape_debug())
         })
         .collect()
-}
-
-/// For making a policy's labels form its groups.
-fn regrouped(state: &ControlState, request: &SetPolicyRequest) -> Option<Message> {
-    let name = request.name.parse::<PolicyName>().ok()?;
-    let mut after = state.policies().get(&name)?.clone();
-    let is_ungrouped = request.group_by.as_deref().map(|key| ["", "none"].contains(&key.trim()));
-    if !request.consistent.or(is_ungrouped)? || is_ungrouped == Some(false) {
-        return None;
-    }
-    after.rules.is_consistent |= request.consistent.is_some();
-    after.rules.group_by.take_if(|_| is_ungrouped.is_some());
-    first_overlap(state, &name, &after)
-}
-
-fn first_overlap(state: &ControlState, name: &PolicyName, policy: &Policy) -> Option<Message> {
-    let mut volumes = state.live_volumes().filter(|record| !record.is_replica());
-    volumes.find_map(|record| {
-        overlap((name, policy), record.name.as_str(), policy.volumes.contains(&record.id), &record.labels)
-    })
-}
-
-/// A volume is in only one group of a policy, so the other groups to which it belongs are not consistent with it.
-fn overlap(
-    (name, policy): (&PolicyName, &Policy),
-    volume: &str,
-    is_named: bool,
-    labels: &BTreeMap<String, String>,
-) -> Option<Message> {
-    let mut attached = policy.labels_among(labels);
-    let (key, value) =
-        attached.next().filter(|_| policy.rules.is_consistent && policy.rules.group_by.is_none())?;
-    (is_named || attached.next().is_some())
-        .then(|| message!("policy-groups-overlap", policy = name, volume, label = format!("{key}={value}")))
 }
 
 /// For an interval or an objective that replication replaces with a usable one.

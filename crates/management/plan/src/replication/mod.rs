@@ -15,6 +15,7 @@ use gemel_cluster::name::{NodeName, RemoteName, VolumeName};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::impact::Purpose;
+use gemel_replication::recovery::promotion::promote_volume;
 use gemel_replication::{
     Draft, Event, Failure, FailureKind, Finding, Inquiry, NewReplication, PolicyGroup, Settings, roles,
 };
@@ -64,6 +65,7 @@ impl Planner for messages::AddReplicationRequest {
             remote: remote.parse()?,
             settings: Settings { every_seconds, objective_seconds, is_paused: None },
         };
+        check_not_split(&plan.state(), &new)?;
         plan.warn(warnings::added_replication(&plan.state(), self));
         roles::add(plan, &new)?;
         log_change(plan, message!("replication-added", volumes = volumes.join(", "), remote), &new.remote);
@@ -115,8 +117,11 @@ impl Planner for messages::PromoteReplicaRequest {
 
     fn plan(&self, plan: &mut Plan) -> Result<Replications, Refusal> {
         let volume = self.volume.parse()?;
-        plan.warn(missing_members(&plan.state(), &volume).unwrap_or_default());
-        let (promoted, state) = (roles::promote(plan, &volume)?, plan.state());
+        let before = plan.state();
+        let machines = promote_volume(plan, &volume, self.partial)?;
+        let (promoted, state) =
+            (Vec::from_iter(machines.disks().filter_map(|disk| disk.volume)), plan.state());
+        plan.warn(missing_members(&before, &volume, &promoted).unwrap_or_default());
         for (record, replication) in
             promoted.iter().filter_map(|id| state.volume_by_id(*id).zip(state.replication(*id)))
         {
@@ -230,14 +235,36 @@ pub fn describe(volume: &VolumeName, event: Event) -> crate::Event {
     crate::Event { kind, message, evidence, is_warning }
 }
 
-/// The warnings about the disks of a replica's machine that have not arrived.
-fn missing_members(state: &ControlState, volume: &VolumeName) -> Option<Vec<Message>> {
+/// Refuses to send a part of a consistency group to another remote than the rest.
+fn check_not_split(state: &ControlState, new: &NewReplication) -> Result<(), Refusal> {
+    let groups = crate::policies::groups::Groups::of(state);
+    for record in new.volumes.keys().filter_map(|name| state.volume(name)) {
+        let others = groups
+            .with(record.id)
+            .unwrap_or_default()
+            .iter()
+            .filter(|other| !new.volumes.contains_key(&other.name));
+        let mut sent =
+            others.filter_map(|other| Some((&other.name, policy_groups::destination(state, other)?)));
+        if let Some((other, remote)) = sent.find(|(_, remote)| **remote != new.remote) {
+            return Err(Refusal::Impossible(message!(
+                "replication-splits-group",
+                volume = record.name,
+                other,
+                remote
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The warnings about the disks of a replica's machine that are not promoted with it.
+fn missing_members(state: &ControlState, volume: &VolumeName, promoted: &[VolumeId]) -> Option<Vec<Message>> {
     let replication = state.replication(state.volume(volume)?.id)?;
     let machine = &state.catalog_entry(replication)?.machine;
-    // A replica has nothing to promote until its first copy is complete.
-    let arrived = state.all_replications().filter(|(_, other)| {
-        other.replica().is_none_or(|replica| replica.shown.is_some() || replica.has_unsaved_contents)
-    });
+    let arrived = state
+        .all_replications()
+        .filter(|(record, other)| other.replica().is_none() || promoted.contains(&record.id));
     let arrived = std::collections::BTreeSet::from_iter(arrived.filter_map(|(_, other)| other.id));
     let entries = state.catalog(&replication.remote).entries.iter();
     let missing = entries.filter(|(id, entry)| {

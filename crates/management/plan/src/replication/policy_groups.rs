@@ -1,43 +1,78 @@
-//! The groups of the policies that replicate, as the replicator needs them.
+//! The groups that policies want replicated at one cut, as the replicator needs them.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use crate::policies::groups_of;
+use crate::policies::groups::Groups;
+use crate::snapshots::MAX_GROUP_VOLUMES;
+use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::Policy;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_model::protection::{replication_wishes, strictest};
-use gemel_replication::PolicyGroup;
+use gemel_replication::{PolicyGroup, Settings, is_automatic};
 
-/// Of several policies that replicate a volume, the first chooses the remote, and the strictest the schedule. The volume joins
-/// the largest of their groups.
+/// Of several policies that replicate a volume, the first chooses the remote, and the strictest the schedule. A consistency group
+/// is replicated at one cut, whoever replicates its volumes, unless that would be too large.
 pub fn of(state: &ControlState) -> Vec<PolicyGroup> {
-    let mut wishes = Vec::new();
+    let (mut wishes, declared) = (Vec::new(), LazyCell::new(|| Groups::of(state)));
     for (name, policy) in state.policies() {
-        let Some(wanted) = &policy.rules.replication else { continue };
-        wishes.extend(groups_of(state, policy).into_iter().map(|records| (name, policy, wanted, records)));
+        let (rules, has_sources) = (&policy.rules, state.replications().next().is_some());
+        if rules.replication.is_some() || has_sources && (rules.is_consistent || rules.group_by.is_some()) {
+            wishes.extend(declared.in_policy(policy).into_iter().map(|records| (name, policy, records)));
+        }
     }
-    wishes.sort_by_key(|(.., records)| std::cmp::Reverse(records.len()));
+    wishes.sort_by_key(|(_, policy, records)| {
+        std::cmp::Reverse((policy.rules.replication.is_some(), records.len()))
+    });
     let mut taken = BTreeSet::new();
-    let groups = wishes.into_iter().filter_map(|(name, policy, wanted, mut records)| {
-        records.retain(|record| {
-            let first = replication_wishes(state, record).next();
-            first.is_none_or(|(_, first)| first.remote == wanted.remote) && taken.insert(record.id)
-        });
+    let groups = wishes.into_iter().filter_map(|(name, policy, mut records)| {
+        if records.iter().all(|record| taken.contains(&record.id)) {
+            return None;
+        }
+        if let Some(whole) = declared.with(records[0].id).filter(|whole| whole.len() <= MAX_GROUP_VOLUMES) {
+            records = whole.to_vec();
+        }
+        records.retain(|record| !taken.contains(&record.id));
+        let wanted = policy.rules.replication.as_ref();
+        let remote = wanted
+            .map(|wanted| &wanted.remote)
+            .or_else(|| records.iter().find_map(|record| destination(state, record)))?;
+        records.retain(|record| destination(state, record) == Some(remote));
+        if wanted.is_none() && !needs_joining(state, &records) {
+            return None;
+        }
+        taken.extend(records.iter().map(|record| record.id));
+        let others = state.policies_of(records.first()?).map(|(_, other)| other);
         Some(PolicyGroup {
             policy: name.clone(),
-            label: shared_label(policy, records.first()?),
+            label: std::iter::once(policy).chain(others).find_map(|policy| shared_label(policy, &records)),
             volumes: records.iter().map(|record| record.id).collect(),
-            remote: wanted.remote.clone(),
-            settings: strictest(state, wanted, &records),
+            remote: remote.clone(),
+            settings: wanted.map_or_else(Settings::default, |wanted| strictest(state, wanted, &records)),
         })
     });
     groups.collect()
 }
 
-/// The label that a volume has in common with the rest of its group.
-fn shared_label(policy: &Policy, record: &VolumeRecord) -> Option<String> {
-    let attached = || Some(&policy.label_of(record).filter(|_| policy.rules.is_consistent)?.0);
+/// The remote that a policy has chosen for a volume, or else the one that it is being sent to.
+pub(super) fn destination<'a>(state: &'a ControlState, record: &'a VolumeRecord) -> Option<&'a RemoteName> {
+    let sent = record.replication.as_ref().filter(|own| own.source().is_some_and(|source| !source.is_paused));
+    replication_wishes(state, record).next().map(|(_, wish)| &wish.remote).or(sent.map(|own| &own.remote))
+}
+
+/// Whether volumes that no policy replicates are several, and no administrator has made them one group.
+fn needs_joining(state: &ControlState, records: &[&VolumeRecord]) -> bool {
+    let numbers =
+        BTreeSet::from_iter(records.iter().filter_map(|record| Some(state.replication(record.id)?.group)));
+    (2..=MAX_GROUP_VOLUMES).contains(&records.len())
+        && (numbers.len() > 1 || numbers.into_iter().all(is_automatic))
+}
+
+/// The label by which a policy groups all these volumes.
+fn shared_label(policy: &Policy, records: &[&VolumeRecord]) -> Option<String> {
+    let attached = || Some(&policy.label_of(records[0]).filter(|_| policy.rules.is_consistent)?.0);
     let key = policy.rules.group_by.as_ref().or_else(attached)?;
-    Some(format!("{key}={}", record.labels.get(key)?))
+    let value = records[0].labels.get(key)?;
+    records.iter().all(|record| record.labels.get(key) == Some(value)).then(|| format!("{key}={value}"))
 }

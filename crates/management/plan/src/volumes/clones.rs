@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::deletion::retained_name;
 use super::take_name;
-use crate::policies::warnings::joined_groups;
-use crate::snapshots::{named, or_shown};
+
+use crate::snapshots::{named, or_shown, point_at};
 use crate::{Plan, Planner, Refusal};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
@@ -51,7 +51,6 @@ impl Planner for CloneVolumeRequest {
             // This frees the snapshot's name after a purge.
             plan.drop_unused_snapshots(plan.volume(volume.as_str())?.id)?;
         }
-        plan.warn(joined_groups(&plan.state(), &self.name, &self.labels));
         if let Ok(known) = plan.volume(&self.name) {
             return match self.if_not_exists && is_repetition(self, plan, (&origin, given), &known)? {
                 true => Ok(Cloned { id: known.id, is_created: false, size_bytes }),
@@ -111,7 +110,7 @@ fn start(
     clone: &VolumeName,
 ) -> Result<(Version, String), Refusal> {
     let snapshot = match at_ms {
-        Some(at_ms) => plan.recovery_point_at(origin.id, at_ms)?,
+        Some(at_ms) => point_at(plan, origin, at_ms)?,
         None if given.is_empty() => {
             plan.state().check_act(origin, Act::Capture)?;
             let taken = plan.take_clone_snapshot(origin.id, clone.clone())?;

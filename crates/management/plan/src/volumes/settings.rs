@@ -61,7 +61,6 @@ pub(super) fn change(
 ) -> Result<(), Refusal> {
     let (before, name) = (plan.state(), record.name.as_str());
     plan.warn(warnings::labels(&before, name, &request.labels));
-    plan.warn(warnings::joined_groups(&before, name, &request.labels));
     plan.warn(warnings::window(&before, name, request.retention_seconds));
     for command in commands(plan, record, request)? {
         if matches!(command, Command::DescribeVolume { .. }) {
@@ -90,7 +89,6 @@ pub(super) fn initialize(
     record: &VolumeRecord,
     request: &SetVolumeRequest,
 ) -> Result<(), Refusal> {
-    plan.warn(warnings::joined_groups(&plan.state(), record.name.as_str(), &request.labels));
     commands(plan, record, request)?.into_iter().try_for_each(|command| plan.apply(command).map(drop))
 }
 

@@ -38,6 +38,7 @@ use gemel_cluster::state::{Command, ControlState};
 use gemel_pair::ServedStore;
 use gemel_replication::frame::{Control, Frame};
 use gemel_replication::mutant::{self, Mutant};
+use gemel_replication::recovery::promotion::promote_volume;
 use gemel_replication::roles;
 use gemel_replication::{Activities, Failure, NewReplication, Pressure, Replicator, Settings};
 use gemel_store::Store;
@@ -269,7 +270,7 @@ impl Sites {
         self.has_faults.set(true);
         let promoting = async {
             self.act(is_third, async |replicator| {
-                replicator.perform(|draft| roles::promote(draft, &name(1))).await
+                replicator.perform(|draft| promote_volume(draft, &name(1), true)).await
             })
             .await?;
             self.until("the replicas are promoted", is_third, |replication| {

@@ -8,6 +8,7 @@ use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::state::volume::SectorSize;
 use gemel_replication::FailureKind;
 use gemel_replication::frame::{Intent, Offer, Point};
+use gemel_replication::recovery::promotion::promote_volume;
 use gemel_replication::roles;
 
 /// Runs a scenario after the first copy of two full volumes.
@@ -132,7 +133,7 @@ async fn separate_sites(sites: &Rc<Sites>, before: [Contents; 2]) {
     let newest = sites.workload.current.borrow().clone();
     assert_eq!(sites.contents(false).await.unwrap(), newest);
     sites
-        .act(true, async |replicator| replicator.perform(|draft| roles::promote(draft, &name(0))).await)
+        .act(true, async |replicator| replicator.perform(|draft| promote_volume(draft, &name(0), true)).await)
         .await
         .unwrap();
     sites
@@ -280,10 +281,10 @@ fn a_volume_that_leaves_its_group_is_not_reversed_with_it() {
             }
             let promoted = sites
                 .act(true, async |replicator| {
-                    replicator.perform(|draft| roles::promote(draft, &name(0))).await
+                    replicator.perform(|draft| promote_volume(draft, &name(0), true)).await
                 })
                 .await;
-            assert_eq!(promoted.unwrap().len(), if has_sent_since { 1 } else { 2 });
+            assert_eq!(promoted.unwrap().disks().count(), if has_sent_since { 1 } else { 2 });
             reverse(&sites, true).await;
             assert_eq!([0, 1].map(|index| is_source(&sites, true, index)), [true, false]);
             assert_eq!((sites.record(false, 1), volume_count(&sites, false)), (None, 3));

@@ -17,6 +17,7 @@ mod pair_management;
 mod pair_mirror_setting;
 mod pair_verify;
 mod platform;
+mod points;
 mod policies;
 mod pool_shrink;
 mod pool_space;

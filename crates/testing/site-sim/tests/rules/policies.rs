@@ -247,26 +247,6 @@ fn two_hundred_guests_are_taken_on_time_and_a_removed_policy_leaves_only_its_sna
 }
 
 #[test]
-fn a_volume_that_falls_into_two_groups_of_a_policy_gets_a_warning() {
-    let node = Service::serving();
-    for (line, warns) in [
-        ("volume create db --size 1M --label app=epr --label service=clinic", false),
-        ("volume create images --size 1M --label service=clinic", false),
-        ("policy add gold --window 1h --consistent", false),
-        ("policy attach gold --label service=clinic", false),
-        ("policy attach gold --label app=epr", true),
-        ("volume set images --label app=epr", true),
-        ("volume create web --size 1M --label app=epr --label service=clinic", true),
-        ("policy set gold --consistent off", false),
-        ("policy set gold --consistent on", true),
-    ] {
-        let output = node.gemel(&Vec::from_iter(line.split(' ')));
-        let said = errors(&output);
-        assert!(output.status.success() && said.contains("several groups") == warns, "{line}: {said}");
-    }
-}
-
-#[test]
 fn a_restore_misses_no_disk_that_its_snapshot_did_not_have() {
     let node = Service::serving();
     let run = |line: &str| node.json(&Vec::from_iter(line.split(' ')));

@@ -370,7 +370,7 @@ const THIRD_SITE: Subject = Subject {
              far: write $sent $range $pattern; \
              (far: gemel replication accept $sent --from campus --confirm $sent|gemel replication accept $sent \
              --from dr --confirm $sent; (|far: gemel replication reverse $sent --confirm $sent; settle; \
-             far: gemel replication run $sent; settle); gemel replication promote $sent --confirm $sent; \
+             far: gemel replication run $sent; settle); gemel replication promote $sent --confirm $sent (|--partial); \
              gemel replication reverse $sent --confirm $sent; read $sent)",
         ),
         (

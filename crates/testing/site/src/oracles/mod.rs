@@ -20,20 +20,7 @@ use crate::model::Outcome;
 use crate::view::{View, Volume};
 
 /// The signatures of faults that are not fixed yet. Walks count them, and do not fail.
-pub const TOLERATED: &[&str] = &[
-    // A failback brings the third site's schedule, which deletes the main site's snapshots.
-    "protection/fewer-snapshots-than-asked",
-    // A policy that is not consistent has snapshots of one name and different instants, which are restored as a group.
-    "restore/machine-not-of-one-instant",
-    // `promote --at` with a time during which the machines ran at the third site gives older data.
-    "restore/promotion-at-gives-another-time",
-    // A promotion leaves out a disk that the source has deleted since the recovery point.
-    "restore/promotion-lacks-disk-of-its-point",
-    // A promotion by name makes a replica writable that has received nothing.
-    "restore/promotion-without-a-point",
-    // A consistent policy's volumes are in different replication groups.
-    "truth/group-replicated-apart",
-];
+pub const TOLERATED: &[&str] = &[];
 
 #[derive(Clone, Debug)]
 pub struct Violation {

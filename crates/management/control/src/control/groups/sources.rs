@@ -36,13 +36,17 @@ impl Groups {
         };
         let all =
             Vec::from_iter(found.iter().map(|source| Vec::from_iter(source.points.iter().map(decoded))));
+        let at_ms = wanted.at_ms.filter(|_| found.iter().any(|source| source.snapshot.is_empty()));
         let points = match wanted.at_ms {
-            Some(at_ms) => line_at(&all, at_ms)?,
-            None => all.concat(),
+            Some(at_ms) if found.iter().any(|source| source.snapshot != found[0].snapshot) => {
+                return Err(no_line(at_ms));
+            }
+            _ => at_ms.map_or_else(|| Ok(all.concat()), |at_ms| line_at(&all, at_ms))?,
         };
         let sources = found.iter().zip(points).zip(&wanted.snapshots).map(|((source, point), snapshot)| {
-            let name = match wanted.at_ms {
+            let name = match at_ms {
                 Some(_) => format!("moment-{}", show_seconds(point.taken_unix_ms)),
+                None if wanted.at_ms.is_some() => source.snapshot.clone(),
                 None => snapshot.clone(),
             };
             Source { point, name, epoch: source.epoch, sessions: source.sessions }
@@ -60,11 +64,11 @@ impl Groups {
         for (index, volume_id) in wanted.volume_ids.iter().copied().enumerate() {
             let id = VolumeId(volume_id);
             let record = state.volume_by_id(id).ok_or(Rejection::NoSuchVolumeId(id))?;
-            let points = match wanted.snapshots.get(index) {
+            let (points, snapshot) = match wanted.snapshots.get(index) {
                 Some(snapshot) if record.primary == self.core.node => {
                     self.points(record, snapshot, wanted).await?
                 }
-                _ => Vec::new(),
+                _ => Default::default(),
             };
             let sessions = report.volume(id).map_or(0, |served| served.sessions);
             sources.push(GroupSource {
@@ -72,6 +76,7 @@ impl Groups {
                 epoch: record.epoch,
                 sessions,
                 points: points.iter().map(encoded).collect(),
+                snapshot,
             });
         }
         Ok(GroupSources { sources })
@@ -93,7 +98,7 @@ impl Groups {
             for (own, theirs) in found.iter_mut().zip(theirs.sources) {
                 own.sessions += theirs.sessions;
                 if own.points.is_empty() {
-                    (own.epoch, own.points) = (theirs.epoch, theirs.points);
+                    *own = GroupSource { sessions: own.sessions, ..theirs };
                 }
             }
         }
@@ -106,13 +111,13 @@ impl Groups {
         Err(Refusal::Elsewhere(message!("group-member-not-served", volume)))
     }
 
-    /// At least one point.
+    /// At least one point, and its name if it is a snapshot.
     async fn points(
         &self,
         record: &VolumeRecord,
         snapshot: &str,
         wanted: &GetGroupSourcesRequest,
-    ) -> Result<Vec<Candidate>, Refusal> {
+    ) -> Result<(Vec<Candidate>, String), Refusal> {
         let (id, volume) = (record.id, &record.name);
         let newest = match wanted.at_ms {
             Some(at_ms) => self.snapshots.recovery_point_at(id, volume, at_ms).await?,
@@ -125,14 +130,16 @@ impl Groups {
             self.snapshots.outlast_clone(id, newest.version).await;
         }
         let (version, taken_unix_ms) = (newest.version, newest.record.taken_unix_ms);
-        let Some(at_ms) = wanted.at_ms.filter(|_| wanted.volume_ids.len() > 1) else {
-            return Ok(vec![Candidate { version, taken_unix_ms, ..Candidate::default() }]);
+        let is_of_window = matches!(newest.record.kind, gemel_volume::snapshot::SnapshotKind::Moment { .. });
+        let Some(at_ms) = wanted.at_ms.filter(|_| is_of_window && wanted.volume_ids.len() > 1) else {
+            let name = if is_of_window { String::new() } else { newest.record.name };
+            return Ok((vec![Candidate { version, taken_unix_ms, ..Candidate::default() }], name));
         };
         let count = (MAX_POINTS / wanted.volume_ids.len()).min(MAX_POINTS_OF_VOLUME);
         let list = |reply| Request::RecoveryPoints(id, Some((version, count)), reply);
         let (_, points) = self.data_plane.ask(list).await.map_err(|error| refusal(volume, "", error))?;
         if points.last().is_some_and(|last| last.version == version) {
-            Ok(points)
+            Ok((points, String::new()))
         } else {
             Err(no_line(at_ms))
         }

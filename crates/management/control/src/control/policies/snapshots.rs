@@ -1,8 +1,11 @@
 //! Takes and expires the snapshots of policies. They carry their schedule's mark, so any primary recognizes them.
 //!
+//! A turn begins with a *round*: one cut of all the policy's volumes. If that fails, or if hosts have to be quiesced, each consistency
+//! group is taken by itself.
+//!
 //! Guarantees: a snapshot that was missed is taken once, as soon as possible. A group that cannot be taken together is taken
 //! volume by volume, under a name that says so, and raises an alert. A group that gains a volume is taken again. No group waits
-//! for another. Expiry is that of [`gemel_cluster::rotation`].
+//! for another beyond the round. Expiry is that of [`gemel_cluster::rotation`].
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,13 +23,14 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::{PolicyName, VolumeName};
 use gemel_cluster::rotation::{self, ListedSnapshot};
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::policy::{Policy, PolicySchedule};
+use gemel_cluster::state::policy::PolicySchedule;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::VolumeSnapshot;
-use gemel_plan::policies::{calendar, groups_of};
+use gemel_plan::policies::calendar;
+use gemel_plan::policies::groups::Groups;
 use gemel_plan::snapshots::MAX_GROUP_VOLUMES;
-use gemel_rpc::management::CreateSnapshotGroupRequest;
+use gemel_rpc::management::{CreateSnapshotGroupRequest, Snapshot};
 use gemel_rpc::time::show_seconds;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
@@ -65,15 +69,25 @@ struct Group {
     volumes: BTreeMap<VolumeId, VolumeName>,
     /// Those that this node serves.
     own: Vec<VolumeId>,
+    /// Whether each has a primary that answers.
+    is_reachable: bool,
     is_led_here: bool,
     /// The last result of [`Self::has_grown_since`], which all its volumes ask for in every second.
     compared: RefCell<(Weak<Self>, bool)>,
+}
+
+/// Groups that are taken at one cut.
+struct Round {
+    groups: Vec<Rc<Group>>,
+    /// The first of their jobs tries it, and the others wait for that.
+    tried: tokio::sync::OnceCell<()>,
 }
 
 /// The work for one group in one turn.
 struct Job {
     turn: Rc<Turn>,
     group: Rc<Group>,
+    round: Option<Rc<Round>>,
     due: Vec<(VolumeId, Followed)>,
     /// The result of the group's snapshot, once that has been tried.
     together: Option<Result<(), Refusal>>,
@@ -84,7 +98,7 @@ impl Policies {
     pub async fn follow_schedules(
         &self,
         runner: gemel_jobs::Runner<'_>,
-        take_group: impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<(), Refusal>,
+        take_group: impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
     ) {
         let mut progress = Progress::new();
         let due = |ended: Vec<Progress>| {
@@ -97,10 +111,11 @@ impl Policies {
     /// Finds the work that is due and not running yet, and reports what has failed or is late.
     fn due_jobs(&self, progress: &mut Progress) -> Vec<Job> {
         let (state, mut before, mut jobs) = (self.core.state(), std::mem::take(progress), Vec::new());
+        let declared = std::cell::LazyCell::new(|| Groups::of(&state));
         for (name, policy) in state.policies().iter().filter(|(_, policy)| !policy.rules.schedules.is_empty())
         {
             let zone = calendar::zone(&policy.rules.time_zone);
-            let groups = self.own_groups(&state, policy);
+            let groups = self.groups(&state, declared.in_policy(policy));
             for schedule in &policy.rules.schedules {
                 // Snapshots at the wrong hour are better than none.
                 let mut failure = zone.as_ref().err().map(ToMessage::to_message);
@@ -115,6 +130,7 @@ impl Policies {
                     due_ms,
                     next_ms,
                 });
+                let first_job = jobs.len();
                 for group in &groups {
                     let is_running = group
                         .own
@@ -132,8 +148,17 @@ impl Policies {
                         progress.insert((mark, *id), followed);
                     }
                     if !due.is_empty() {
-                        jobs.push(Job { turn: turn.clone(), group: group.clone(), due, together: None });
+                        jobs.push(Job {
+                            turn: turn.clone(),
+                            group: group.clone(),
+                            round: None,
+                            due,
+                            together: None,
+                        });
                     }
+                }
+                if !self.snapshots.quiesces_hosts() {
+                    form_rounds(&groups, &mut jobs[first_job..]);
                 }
                 self.report(name, Some(mark), failure);
             }
@@ -143,20 +168,24 @@ impl Policies {
         jobs
     }
 
-    /// The groups of which this node serves a volume.
-    fn own_groups(&self, state: &ControlState, policy: &Policy) -> Vec<Rc<Group>> {
+    /// These groups, without the volumes that get no snapshots now.
+    fn groups(&self, state: &ControlState, all: Vec<Vec<&VolumeRecord>>) -> Vec<Rc<Group>> {
         let node = &self.core.node;
+        let reachable =
+            Vec::from_iter(state.nodes().map(|(name, _)| name).filter(|name| self.core.is_reachable(name)));
         let group = |records: Vec<&VolumeRecord>| Group {
             volumes: records.iter().map(|record| (record.id, record.name.clone())).collect(),
             own: records.iter().filter(|record| record.primary == *node).map(|record| record.id).collect(),
+            is_reachable: records
+                .iter()
+                .all(|record| record.primary == *node || reachable.contains(&&record.primary)),
             is_led_here: records.iter().map(|record| &record.primary).min() == Some(node),
             compared: RefCell::default(),
         };
-        groups_of(state, policy)
-            .into_iter()
+        all.into_iter()
             .map(|records| records.into_iter().filter(|record| is_on_schedule(state, record)).collect())
             .map(group)
-            .filter(|group| !group.own.is_empty())
+            .filter(|group| !group.volumes.is_empty())
             .map(Rc::new)
             .collect()
     }
@@ -164,8 +193,11 @@ impl Policies {
     async fn follow_group(
         &self,
         mut job: Job,
-        take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<(), Refusal>,
+        take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
     ) -> Progress {
+        if let Some(round) = &job.round {
+            round.tried.get_or_init(|| self.try_round(&job.turn, round, take_group)).await;
+        }
         let mut progress = Progress::new();
         for (id, mut followed) in std::mem::take(&mut job.due) {
             let taken = self.follow_volume(&mut job, id, &mut followed, take_group).await;
@@ -198,13 +230,68 @@ impl Policies {
         progress
     }
 
+    /// Takes a round, or waits a moment for the node that leads it. A turn that has begun, as before a restart, gets none.
+    async fn try_round(
+        &self,
+        turn: &Turn,
+        round: &Round,
+        take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
+    ) {
+        let has_snapshot = async |group: &Group, id: &VolumeId| {
+            let listed = self.snapshots.list(*id, &group.volumes[id]).await.unwrap_or_default();
+            listed.iter().any(|VolumeSnapshot { record, .. }| {
+                record.group == Some(turn.mark) && turn.includes(record.taken_unix_ms)
+            })
+        };
+        let own =
+            Vec::from_iter(round.groups.iter().flat_map(|group| group.own.iter().map(move |id| (group, id))));
+        let volumes = round.groups.iter().flat_map(|group| group.volumes.values());
+        let is_led_here =
+            self.snapshots.leader_of(&Vec::from_iter(volumes.map(VolumeName::to_string))).as_ref()
+                == Some(&self.core.node);
+        let is_due = async {
+            for (group, id) in &own {
+                if has_snapshot(group, id).await {
+                    return false;
+                }
+            }
+            while !is_led_here && !has_snapshot(own[0].0, own[0].1).await {
+                tokio::time::sleep(ROUND_WAIT / 25).await;
+            }
+            is_led_here
+        };
+        if tokio::time::timeout(ROUND_WAIT, is_due).await == Ok(true)
+            && let Err(error) = self.take_together(turn, &round.groups, take_group).await
+        {
+            tracing::debug!(%error, policy = %turn.policy, "cannot take all snapshots at one cut");
+        }
+    }
+
+    /// Each group gets a roster of its own, because it is restored without the others.
+    async fn take_together(
+        &self,
+        turn: &Turn,
+        groups: &[Rc<Group>],
+        take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
+    ) -> Result<(), Refusal> {
+        let request = turn.request(groups);
+        let name = request.name.clone();
+        let since_ms = take_group(request, turn.mark).await?.iter().map(|snapshot| snapshot.taken_ms).min();
+        for group in groups {
+            self.snapshots
+                .record_roster(Some(&name), group.volumes.clone(), since_ms.unwrap_or_default())
+                .await;
+        }
+        Ok(())
+    }
+
     /// Returns whether the volume has its snapshot. Otherwise it waits for its group.
     async fn follow_volume(
         &self,
         Job { turn, group, together, .. }: &mut Job,
         id: VolumeId,
         followed: &mut Followed,
-        take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<(), Refusal>,
+        take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
     ) -> Result<bool, Refusal> {
         let (volume, size) = (&group.volumes[&id], group.volumes.len());
         let listed = self.snapshots.list(id, volume).await?;
@@ -214,7 +301,7 @@ impl Policies {
         if has_snapshot != Some(true) || group.is_led_here && followed.has_grown(group) {
             let waited = followed.lacking_since.get_or_insert_with(Instant::now).elapsed();
             if size > 1 && group.is_led_here && together.is_none() {
-                *together = Some(take_group(turn.request(group), turn.mark).await);
+                *together = Some(self.take_together(turn, std::slice::from_ref(group), take_group).await);
             }
             match &*together {
                 Some(Ok(())) => followed.failure = None,
@@ -379,9 +466,13 @@ impl Turn {
         format!("{}-{every}{days}-{}", self.policy, show_seconds(now_ms()))
     }
 
-    fn request(&self, group: &Group) -> CreateSnapshotGroupRequest {
+    fn request(&self, groups: &[Rc<Group>]) -> CreateSnapshotGroupRequest {
         CreateSnapshotGroupRequest {
-            volumes: group.volumes.values().map(VolumeName::to_string).collect(),
+            volumes: groups
+                .iter()
+                .flat_map(|group| group.volumes.values())
+                .map(VolumeName::to_string)
+                .collect(),
             name: self.name(),
             protected_until_ms: self.schedule.interval.protected_until_unix_ms(now_ms()),
             ..CreateSnapshotGroupRequest::default()
@@ -389,6 +480,36 @@ impl Turn {
     }
 }
 
+/// Divides a policy's groups into rounds that fit into a cut. A round is held if the turn is new to all its volumes here.
+fn form_rounds(groups: &[Rc<Group>], jobs: &mut [Job]) {
+    let is_new = |job: &&mut Job| {
+        job.due.len() == job.group.own.len()
+            && job.due.iter().all(|(_, followed)| {
+                followed.retry_at.is_none()
+                    && followed.done.as_ref().is_none_or(|(done, _)| *done != job.turn)
+            })
+    };
+    let mut new = BTreeMap::from_iter(jobs.iter_mut().filter(is_new).map(|job| (job.group.own[0], job)));
+    let mut rest = groups
+        .iter()
+        .filter(|group| group.is_reachable && group.volumes.len() <= MAX_GROUP_VOLUMES)
+        .peekable();
+    while !new.is_empty() && rest.peek().is_some() {
+        let (mut groups, mut count) = (Vec::new(), 0);
+        while let Some(group) = rest.next_if(|group| count + group.volumes.len() <= MAX_GROUP_VOLUMES) {
+            count += group.volumes.len();
+            groups.push(group.clone());
+        }
+        let own = Option::<Vec<_>>::from_iter(
+            groups.iter().filter_map(|group| group.own.first()).map(|id| new.remove(id)),
+        );
+        let round = (groups.len() > 1).then(|| Rc::new(Round { groups, tried: Default::default() }));
+        own.into_iter().flatten().for_each(|job| job.round.clone_from(&round));
+    }
+}
+
+/// How long a node waits for the one that leads a round.
+const ROUND_WAIT: Duration = Duration::from_secs(5);
 /// Ends the name of a snapshot that was taken without its group.
 const ALONE: &str = "-alone";
 /// The delay before a failed snapshot is retried.

@@ -117,11 +117,10 @@ impl Snapshots {
         // Replication takes one as often as every minute, which would push other events out of the log.
         if !gemel_replication::is_cut_name(&name) && mark.is_none() {
             self.core.events.log_info("snapshot-created", message, &[]);
-        }
-        if !gemel_replication::is_cut_name(&name) && mark != Some(MARK) {
+
             let members = members.iter().map(|member| (member.id, member.volume.clone())).collect();
             let since_unix_ms = taken.iter().map(|snapshot| snapshot.taken_ms).min().unwrap_or_default();
-            self.record_roster(mark.map(|_| name.as_str()), members, since_unix_ms).await;
+            self.record_roster(None, members, since_unix_ms).await;
         }
         Ok(taken)
     }

@@ -375,15 +375,7 @@ impl Snapshots {
             name: record.name.clone(),
             taken_ms: record.taken_unix_ms,
             protected_until_ms: record.protected_until_unix_ms,
-            kind: match record.kind {
-                _ if schedule.is_some() => "schedule",
-                SnapshotKind::Schedule { .. } => "schedule",
-                SnapshotKind::Moment { .. } => "moment",
-                SnapshotKind::BeforeResync => "resync",
-                SnapshotKind::Manual if gemel_replication::is_recovery_point(record) => "received",
-                SnapshotKind::Manual | SnapshotKind::Rollback { .. } => "manual",
-            }
-            .to_owned(),
+            kind: if schedule.is_some() { "schedule" } else { maker(record) }.to_owned(),
             clones: self.clones_of(snapshot),
             only_on: String::new(),
             every_seconds: match record.kind {
@@ -418,6 +410,22 @@ impl Snapshots {
 fn free_name(listed: &[VolumeSnapshot], stem: &str) -> String {
     let mut names = std::iter::once(stem.to_owned()).chain((2..).map(|number| format!("{stem}_{number}")));
     names.find(|name| listed.iter().all(|snapshot| snapshot.record.name != *name)).unwrap_or_default()
+}
+
+/// Who has taken a snapshot, unless a policy has.
+fn maker(record: &SnapshotRecord) -> &'static str {
+    match record.kind {
+        SnapshotKind::Schedule { .. } => "schedule",
+        SnapshotKind::Moment { .. } => "moment",
+        SnapshotKind::BeforeResync => "resync",
+        _ if gemel_replication::is_recovery_point(record) => "received",
+        _ if gemel_replication::is_by_replication(record) => "replication",
+        _ if record.group == Some(for_clones::MARK) => "clone",
+        _ if gemel_rpc::images::is_temporary_name(&record.name) => "export",
+        _ if record.name.starts_with(gemel_rpc::images::PREVIOUS_PREFIX) => "import",
+        _ if record.name.starts_with("before-rollback-") => "rollback",
+        SnapshotKind::Manual | SnapshotKind::Rollback { .. } => "manual",
+    }
 }
 
 /// Has a request planned again that is content with a snapshot which another one has just taken.

@@ -1,10 +1,12 @@
-//! Finds the recovery point that shows a volume as it was at a given time.
+//! Finds the point that shows a volume as it was at a given time: one of its window, or else a snapshot or a received point.
 
-use super::{Snapshots, refusal};
+use super::{Snapshots, maker, refusal};
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::state::Act;
+use gemel_cluster::state::policy::DAY_SECONDS;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_cluster::state::{Act, ControlState, Rejection};
 use gemel_message::message;
 use gemel_node::engine::NewPoint;
 use gemel_node::engine::{Request, VolumeSnapshot};
@@ -32,6 +34,10 @@ impl Snapshots {
             state.volume(volume).is_some_and(|record| state.window_in_effect(record).is_some())
         });
         let points = if has_window { points } else { Vec::new() };
+        let is_covered = recovery_point_at(&points, at_ms).is_some();
+        if !is_covered && let Some(snapshot) = self.snapshot_at(id, volume, at_ms).await? {
+            return Ok(snapshot);
+        }
         let RecoveryPoint { version, times } = select_recovery_point(volume, &points, at_ms, now_ms)?;
         let RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms } = times;
         let record = SnapshotRecord {
@@ -43,6 +49,49 @@ impl Snapshots {
             group: None,
         };
         Ok(VolumeSnapshot { volume: id, version, record })
+    }
+
+    /// The newest snapshot that was taken, or point that had arrived, by a time. `None` if there is no such one.
+    async fn snapshot_at(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        at_ms: u64,
+    ) -> Result<Option<VolumeSnapshot>, Refusal> {
+        let (listed, state) = (self.list(id, volume).await?, self.core.state());
+        let record = state.volume_by_id(id).ok_or(Rejection::NoSuchVolumeId(id))?;
+        let shown = record.replication.as_ref().and_then(|own| own.shown());
+        let points = listed.iter().filter(|snapshot| {
+            let is_complete = shown.is_none_or(|shown| snapshot.version <= shown.version);
+            is_complete && ["manual", "schedule", "received"].contains(&maker(&snapshot.record))
+        });
+        let (earlier, later): (Vec<_>, Vec<_>) =
+            points.partition(|snapshot| snapshot.record.taken_unix_ms <= at_ms);
+        let Some(newest) = earlier.into_iter().max_by_key(|snapshot| snapshot.record.taken_unix_ms) else {
+            return Ok(None);
+        };
+        let taken_ms = newest.record.taken_unix_ms;
+        // These keep what the volume had before it got other contents.
+        let is_replacement = |other: &VolumeSnapshot| {
+            let is_undo = ["rollback", "import", "replication"].contains(&maker(&other.record))
+                && !gemel_replication::is_cut_name(&other.record.name);
+            is_undo && other.version > newest.version && other.record.taken_unix_ms < at_ms
+        };
+        let is_in_gap =
+            listed.iter().any(is_replacement) || record.role_history.was_promoted_between(taken_ms, at_ms);
+        if !is_in_gap
+            && interval_seconds(&state, record, &newest.record)
+                .is_none_or(|seconds| (at_ms - taken_ms) / 1000 <= seconds)
+        {
+            return Ok(Some(newest.clone()));
+        }
+        let nearest = std::iter::once(newest)
+            .chain(later.into_iter().min_by_key(|snapshot| snapshot.record.taken_unix_ms));
+        let nearest = nearest.map(|VolumeSnapshot { record, .. }| {
+            format!("{} ({})", record.name, show_time(record.taken_unix_ms))
+        });
+        let (time, nearest) = (show_seconds(at_ms), Vec::from_iter(nearest).join(", "));
+        Err(Refusal::NotFound(message!("recovery-time-without-point", volume, time, nearest)))
     }
 
     /// Takes another point before the last one that no clone needs can become an origin. The next primary would take a window of
@@ -66,6 +115,30 @@ impl Snapshots {
                     .await;
             }
         }
+    }
+}
+
+/// For how long a snapshot stands for its volume: until the next one is due. That of a volume without a schedule has no such end.
+fn interval_seconds(state: &ControlState, volume: &VolumeRecord, snapshot: &SnapshotRecord) -> Option<u64> {
+    let of_policies = state
+        .policies_of(volume)
+        .flat_map(|(_, policy)| &policy.rules.schedules)
+        .map(|schedule| schedule.spacing());
+    let longest =
+        volume.snapshot_schedules.iter().chain(of_policies).map(|schedule| schedule.every_seconds).max();
+    match (snapshot.kind, snapshot.group.and_then(|mark| state.policy_schedule(mark)), &volume.replication) {
+        (SnapshotKind::Schedule { every_seconds: seconds @ 1.. }, ..) => Some(seconds),
+        (_, Some((_, schedule)), _) => Some(schedule.spacing().every_seconds),
+        (.., Some(own)) if gemel_replication::is_recovery_point(snapshot) => {
+            // Of older points, one is kept for each hour, and then for each day.
+            let step = match now_ms().saturating_sub(snapshot.taken_unix_ms) / 1000 / DAY_SECONDS {
+                0 => 0,
+                1..7 => 3600,
+                _ => DAY_SECONDS,
+            };
+            Some(own.objective_seconds + step)
+        }
+        _ => longest,
     }
 }
 
