@@ -150,6 +150,10 @@ impl Selection {
         })
     }
 
+    fn lists(&self, disk: &Disk) -> bool {
+        self.only.as_ref().zip(disk.id).is_some_and(|(only, id)| only.contains(&id))
+    }
+
     fn allows(&self, remote: &RemoteName) -> bool {
         self.remote.as_ref().is_none_or(|only| only == remote)
     }
@@ -254,11 +258,10 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
     let mut plan = Plan::default();
     for remote in BTreeSet::from_iter(remotes).into_iter().filter(|remote| selection.allows(remote)) {
         let mut disks = disks_of(state, remote, selection);
-        let is_listed =
-            |disk: &Disk| selection.only.as_ref().zip(disk.id).is_some_and(|(only, id)| only.contains(&id));
         if selection.only.is_some() {
             disks.retain(|disk| {
-                is_listed(disk) || disk.state == DiskState::Deleted && selection.matches(&disk.entry.labels)
+                selection.lists(disk)
+                    || disk.state == DiskState::Deleted && selection.matches(&disk.entry.labels)
             });
         }
         if let Some(volumes) = &selection.volumes {
@@ -266,12 +269,11 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
         }
         keep_unreplaced(state, &mut disks);
         mark_replaced(&mut disks);
-        let usable = disks.iter().filter(|disk| disk.state.is_usable());
-        let mut names = BTreeSet::from_iter(usable.map(|disk| disk.entry.name.clone()));
         let mut machines: BTreeMap<(String, Option<PolicyName>), Vec<Disk>> = BTreeMap::new();
         for disk in disks {
             machines.entry((disk.entry.machine.clone(), disk.entry.policy.clone())).or_default().push(disk);
         }
+        let (mut planned, mut cuts) = (Vec::new(), BTreeMap::new());
         for ((name, _), mut disks) in machines {
             if selection.only.is_none()
                 && selection.volumes.is_none()
@@ -281,21 +283,12 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
             }
             go_back(&mut disks, selection);
             let chosen = choose_point(&mut disks, selection.may_mix_points);
-            let has_left = |disk: &&mut Disk| {
-                matches!(disk.state, DiskState::Deleted | DiskState::Stopped)
-                    && (selection.only.is_none() || is_listed(disk))
-            };
-            for disk in disks.iter_mut().filter(has_left) {
-                let point = chosen.and_then(|(cut, _)| point_of_cut(disk, selection, cut));
-                if point.is_some() && names.insert(disk.entry.name.clone()) {
-                    (disk.point, disk.state) = (point, DiskState::Ready);
-                }
-            }
+            cuts.extend(chosen.map(|(cut, _)| (cut, planned.len())));
             let point_unix_ms = chosen.map(|(_, unix_ms)| unix_ms);
-            if !disks.is_empty() {
-                plan.machines.push(Machine { remote: remote.clone(), name, point_unix_ms, disks });
-            }
+            planned.push(Machine { remote: remote.clone(), name, point_unix_ms, disks });
         }
+        add_departed(&mut planned, &cuts, selection);
+        plan.machines.extend(planned.into_iter().filter(|machine| !machine.disks.is_empty()));
     }
     // A machine that is left out keeps its names, which another may have counted on.
     while mark_conflicts(state, &mut plan) {}
@@ -510,14 +503,37 @@ fn mark_replaced(disks: &mut [Disk]) {
     }
 }
 
-/// A disk's part of a cut, if it has taken part in that.
-fn point_of_cut(disk: &Disk, selection: &Selection, cut: u32) -> Option<(VolumeId, ReceivedPoint)> {
-    let earlier = || {
-        let arrivals = selection.timelines.as_ref()?.get(&disk.volume?)?;
-        disk.volume
-            .zip(arrivals.iter().map(|arrival| &arrival.point).rfind(|point| point.cut == Some(cut)).cloned())
+/// Gives each machine the disks that have taken part in its cut, and that the source has deleted or stopped since. `cuts` has the index
+/// of each chosen cut's machine. The machine's name may have changed with that.
+fn add_departed(machines: &mut [Machine], cuts: &BTreeMap<u32, usize>, selection: &Selection) {
+    let usable = machines.iter().flat_map(|machine| &machine.disks).filter(|disk| disk.state.is_usable());
+    let mut names = BTreeSet::from_iter(usable.map(|disk| disk.entry.name.clone()));
+    let part = |disk: &Disk| {
+        let arrivals = selection.timelines.as_ref().zip(disk.volume).and_then(|(all, id)| all.get(&id));
+        let earlier = arrivals
+            .into_iter()
+            .flatten()
+            .rev()
+            .filter_map(|arrival| Some((disk.volume?, arrival.point.clone())));
+        earlier.chain(disk.point.clone()).find_map(|(id, point)| Some((*cuts.get(&point.cut?)?, (id, point))))
     };
-    earlier().or_else(|| disk.point.clone().filter(|(_, point)| point.cut == Some(cut)))
+    for index in 0..machines.len() {
+        let has_left = |disk: &mut Disk| {
+            matches!(disk.state, DiskState::Deleted | DiskState::Stopped)
+                && (selection.only.is_none() || selection.lists(disk))
+        };
+        for disk in Vec::from_iter(machines[index].disks.extract_if(.., has_left)) {
+            match part(&disk).filter(|_| names.insert(disk.entry.name.clone())) {
+                Some((to, point)) => {
+                    machines[to].disks.push(Disk { point: Some(point), state: DiskState::Ready, ..disk })
+                }
+                None => machines[index].disks.push(disk),
+            }
+        }
+    }
+    machines
+        .iter_mut()
+        .for_each(|machine| machine.disks.sort_by(|one, other| one.entry.name.cmp(&other.entry.name)));
 }
 
 /// Chooses the cut that the most current disks have, and returns it with its time. No cut fits disks that hosts may have written.

@@ -199,6 +199,9 @@ fn a_machine_has_the_disks_of_its_point_although_they_were_deleted_since() {
     assert_eq!(third.planned(None), "a0#1 ready, a1#2 ready, a2#3 deleted, b0#4 deleted, b1#5 deleted");
     let switched = Selection { only: Some([ClusterUuid([1; 16])].into()), ..selection() };
     assert!(third.plan_of(&switched).starts_with("a0#1 ready, a1#2 deleted"), "a switch has the last data");
+    // The machine was named after the deleted disk.
+    third.learn(&[(1, "c0")], &[2, 3, 4, 5]);
+    assert!(third.planned(None).ends_with("a1#2 ready, c0#1 ready"));
 }
 
 #[test]

@@ -102,14 +102,19 @@ impl Authority<'_> {
     }
 
     /// Whether a policy applies by the scope's label or, with `may_choose`, by a driver's. If its labels form the groups, that must
-    /// hold for each: the volume joins all their groups.
+    /// hold for each. Two labels make one group of theirs, which must not reach the volumes of others.
     fn is_offered(self, policy: &Policy, labels: &Labels, may_choose: bool) -> bool {
         let Some(scope) = self.scope else { return false };
         let offered = Vec::from_iter(
             policy.labels_among(labels).map(|(key, _)| scope.key == *key || may_choose && is_driver_key(key)),
         );
         let forms_groups = policy.rules.is_consistent && policy.rules.group_by.is_none();
-        offered.contains(&true) && !(forms_groups && offered.contains(&false))
+        let is_shared = policy
+            .labels
+            .iter()
+            .any(|(key, value)| (key, value) != (&scope.key, &scope.value) && !is_driver_key(key));
+        offered.contains(&true)
+            && !(forms_groups && (offered.contains(&false) || offered.len() > 1 && is_shared))
     }
 
     fn check_change(

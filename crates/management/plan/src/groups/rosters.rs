@@ -81,6 +81,6 @@ fn shown_names(plan: &Plan, volumes: &BTreeMap<&VolumeId, &VolumeName>) -> Messa
 fn is_automatic(state: &ControlState, name: &str) -> bool {
     let policies = state.policies().keys().map(|policy| policy.as_str());
     let mut stems = policies.chain(["moment", "auto", "before-rollback"]);
-    name.trim_end_matches("-alone").ends_with('Z')
+    (name.ends_with('Z') || name.contains("Z-"))
         && stems.any(|stem| name.strip_prefix(stem).is_some_and(|rest| rest.starts_with('-')))
 }

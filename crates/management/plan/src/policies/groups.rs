@@ -1,50 +1,67 @@
 //! Consistency groups: the volumes that every cut takes at one instant. Groups that policies declare and that overlap are one group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use crate::snapshots::MAX_GROUP_VOLUMES;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::Policy;
 use gemel_cluster::state::volume::VolumeRecord;
 
-/// The groups of a state. A volume that no policy groups is alone in its own.
+/// The joined groups of a state. Declared groups stay apart if their union would not fit into a cut, and while a member may run 1.1.0,
+/// which would split them again.
 pub struct Groups<'a> {
     state: &'a ControlState,
-    /// By the first volume of each.
-    members: BTreeMap<VolumeId, Vec<&'a VolumeRecord>>,
-    /// The first volume of each volume's group.
-    firsts: BTreeMap<VolumeId, VolumeId>,
+    members: Vec<Vec<&'a VolumeRecord>>,
+    /// Each volume's place in `members`.
+    places: BTreeMap<VolumeId, usize>,
 }
 
 impl<'a> Groups<'a> {
     pub fn of(state: &'a ControlState) -> Self {
-        let mut groups = Self { state, members: BTreeMap::new(), firsts: BTreeMap::new() };
-        for declared in state.policies().values().flat_map(|policy| declared_by(state, policy)) {
+        let (mut members, mut places) = (Vec::<Vec<&VolumeRecord>>::new(), BTreeMap::new());
+        let policies = state.policies().values().filter(|_| state.counts_revisions());
+        for declared in policies.flat_map(|policy| declared_by(state, policy)) {
+            // The largest takes in the others, so that each volume moves only a few times.
             let overlapping =
-                declared.iter().filter_map(|record| groups.members.remove(groups.firsts.get(&record.id)?));
-            let mut joined = Vec::from_iter(overlapping.flatten());
-            joined.extend(declared);
-            joined.sort_by_key(|record| record.id);
-            joined.dedup_by_key(|record| record.id);
-            let first = joined[0].id;
-            groups.firsts.extend(joined.iter().map(|record| (record.id, first)));
-            groups.members.insert(first, joined);
+                BTreeSet::from_iter(declared.iter().filter_map(|record| places.get(&record.id).copied()));
+            let place =
+                overlapping.iter().copied().max_by_key(|place: &usize| members[*place].len()).unwrap_or_else(
+                    || {
+                        members.push(Vec::new());
+                        members.len() - 1
+                    },
+                );
+            let others = overlapping.into_iter().filter(|other| *other != place);
+            let moved = Vec::from_iter(others.flat_map(|other| std::mem::take(&mut members[other])));
+            let new = moved
+                .into_iter()
+                .chain(declared)
+                .filter(|record| places.insert(record.id, place) != Some(place));
+            members[place].extend(new);
         }
-        groups
+        places.retain(|_, place| members[*place].len() <= MAX_GROUP_VOLUMES);
+        members.iter_mut().for_each(|group| group.sort_by_key(|record| record.id));
+        Self { state, members, places }
     }
 
     /// The volumes of a policy, by group.
     pub fn in_policy(&self, policy: &Policy) -> Vec<Vec<&'a VolumeRecord>> {
+        let mut firsts = BTreeMap::new();
+        for (index, declared) in declared_by(self.state, policy).iter().enumerate() {
+            declared.iter().for_each(|record| _ = firsts.entry(record.id).or_insert(index));
+        }
         let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for record in covered(self.state, policy) {
-            groups.entry(*self.firsts.get(&record.id).unwrap_or(&record.id)).or_default().push(record);
+            let key = self.places.get(&record.id).ok_or(firsts.get(&record.id).ok_or(record.id));
+            groups.entry(key).or_default().push(record);
         }
         groups.into_values().collect()
     }
 
-    /// A volume's whole group, unless it has none.
+    /// A volume's whole group, if it is in a joined one.
     pub fn with(&self, volume: VolumeId) -> Option<&[&'a VolumeRecord]> {
-        Some(self.members.get(self.firsts.get(&volume)?)?)
+        Some(&self.members[*self.places.get(&volume)?])
     }
 }
 
@@ -62,8 +79,8 @@ fn declared_by<'a>(state: &'a ControlState, policy: &Policy) -> Vec<Vec<&'a Volu
     }
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for record in policy.rules.is_consistent.then(|| covered(state, policy)).into_iter().flatten() {
-        let by_name = policy.volumes.contains(&record.id).then_some(None);
-        for label in policy.labels_among(&record.shown_labels()).map(Some).chain(by_name) {
+        let by_name = policy.volumes.contains(&record.id).then_some(Err(()));
+        for label in policy.labels_among(&record.shown_labels()).map(Ok).chain(by_name) {
             groups.entry(label).or_default().push(record);
         }
     }
@@ -89,4 +106,66 @@ fn grouped_by<'a>(
         groups.entry((scope.filter(|_| scopes.len() > 1), value)).or_default().push(record);
     }
     groups.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_cluster::state::policy::{PolicyCommand, PolicyRules};
+    use gemel_cluster::state::volume::{Redundancy, SectorSize};
+    use gemel_cluster::state::{ClusterUuid, Command};
+
+    /// The sizes of the groups of a policy for machines with two disks, beside one that makes all volumes consistent.
+    fn sizes(format: u32, count: usize) -> Vec<usize> {
+        let mut commands = vec![
+            Command::CreateCluster {
+                name: "demo".parse().unwrap(),
+                uuid: ClusterUuid([1; 16]),
+                created_unix_ms: 1,
+            },
+            Command::AddNode { name: "a".parse().unwrap() },
+        ];
+        let site = ("site".to_owned(), "main".to_owned());
+        for number in 0..count {
+            let name = format!("v{number}");
+            commands.push(Command::CreateVolume {
+                name: name.parse().unwrap(),
+                size_bytes: 1 << 20,
+                sector: SectorSize::Emulated512,
+                redundancy: Redundancy::Local,
+                primary: "a".parse().unwrap(),
+                created_unix_ms: 1,
+            });
+            let labels = [site.clone(), ("vm".to_owned(), (number / 2).to_string())].into();
+            commands.push(Command::DescribeVolume {
+                volume: name.parse().unwrap(),
+                description: None,
+                labels,
+            });
+        }
+        for (name, group_by) in [("all", None), ("guests", Some("vm".to_owned()))] {
+            let rules = PolicyRules {
+                is_consistent: true,
+                group_by,
+                retention_seconds: 60.try_into().ok(),
+                ..Default::default()
+            };
+            commands.push(Command::Policies(PolicyCommand::Set { name: name.parse().unwrap(), rules }));
+            let (name, volumes, labels) = (name.parse().unwrap(), BTreeSet::new(), [site.clone()].into());
+            commands.push(Command::Policies(PolicyCommand::Attach { name, volumes, labels, is_on: true }));
+        }
+        let mut state = ControlState::in_format(format);
+        for (index, command) in (1..).zip(commands) {
+            state.apply(index, command).unwrap();
+        }
+        let guests = state.policies().values().next_back().unwrap();
+        Groups::of(&state).in_policy(guests).iter().map(Vec::len).collect()
+    }
+
+    #[test]
+    fn groups_are_joined_if_they_fit_into_a_cut_and_all_members_would_agree() {
+        assert_eq!(sizes(24, 6), [6]);
+        assert_eq!(sizes(23, 6), [2; 3]);
+        assert_eq!(sizes(24, MAX_GROUP_VOLUMES + 2), [2; MAX_GROUP_VOLUMES / 2 + 1]);
+    }
 }

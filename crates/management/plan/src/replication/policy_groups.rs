@@ -4,7 +4,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use crate::policies::groups::Groups;
-use crate::snapshots::MAX_GROUP_VOLUMES;
+
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::Policy;
@@ -13,7 +13,7 @@ use gemel_model::protection::{replication_wishes, strictest};
 use gemel_replication::{PolicyGroup, Settings, is_automatic};
 
 /// Of several policies that replicate a volume, the first chooses the remote, and the strictest the schedule. A consistency group
-/// is replicated at one cut, whoever replicates its volumes, unless that would be too large.
+/// is replicated at one cut, whoever replicates its volumes.
 pub fn of(state: &ControlState) -> Vec<PolicyGroup> {
     let (mut wishes, declared) = (Vec::new(), LazyCell::new(|| Groups::of(state)));
     for (name, policy) in state.policies() {
@@ -30,11 +30,12 @@ pub fn of(state: &ControlState) -> Vec<PolicyGroup> {
         if records.iter().all(|record| taken.contains(&record.id)) {
             return None;
         }
-        if let Some(whole) = declared.with(records[0].id).filter(|whole| whole.len() <= MAX_GROUP_VOLUMES) {
-            records = whole.to_vec();
+        let wanted = policy.rules.replication.as_ref();
+        match declared.with(records[0].id) {
+            Some(whole) => records = whole.to_vec(),
+            None => _ = wanted?,
         }
         records.retain(|record| !taken.contains(&record.id));
-        let wanted = policy.rules.replication.as_ref();
         let remote = wanted
             .map(|wanted| &wanted.remote)
             .or_else(|| records.iter().find_map(|record| destination(state, record)))?;
@@ -65,8 +66,7 @@ pub(super) fn destination<'a>(state: &'a ControlState, record: &'a VolumeRecord)
 fn needs_joining(state: &ControlState, records: &[&VolumeRecord]) -> bool {
     let numbers =
         BTreeSet::from_iter(records.iter().filter_map(|record| Some(state.replication(record.id)?.group)));
-    (2..=MAX_GROUP_VOLUMES).contains(&records.len())
-        && (numbers.len() > 1 || numbers.into_iter().all(is_automatic))
+    records.len() > 1 && (numbers.len() > 1 || numbers.into_iter().all(is_automatic))
 }
 
 /// The label by which a policy groups all these volumes.

@@ -235,6 +235,13 @@ fn a_time_without_a_window_takes_the_last_snapshot_within_its_interval() {
         refusal(&node, &format!("clone create db log --suffix -apart --at {late}")).contains("consistent")
     );
 
+    run(&node, "snapshot create log@second");
+    let namesakes = note_time();
+    assert!(
+        refusal(&node, &format!("clone create db log --suffix -apart --at {namesakes}"))
+            .contains("consistent")
+    );
+
     run(&node, "snapshot rollback db@first --confirm db");
     let after = note_time();
     assert!(refusal(&node, &format!("volume clone db replaced --at {after}")).contains("nearest: second"));
@@ -242,5 +249,5 @@ fn a_time_without_a_window_takes_the_last_snapshot_within_its_interval() {
     std::thread::sleep(Duration::from_secs(61));
     let overdue = note_time();
     run(&node, "snapshot schedule log --every 1min --keep 3");
-    assert!(refusal(&node, &format!("volume clone log stale --at {overdue}")).contains("nearest: first"));
+    assert!(refusal(&node, &format!("volume clone log stale --at {overdue}")).contains("nearest: second"));
 }

@@ -38,7 +38,7 @@ impl Groups {
             Vec::from_iter(found.iter().map(|source| Vec::from_iter(source.points.iter().map(decoded))));
         let at_ms = wanted.at_ms.filter(|_| found.iter().any(|source| source.snapshot.is_empty()));
         let points = match wanted.at_ms {
-            Some(at_ms) if found.iter().any(|source| source.snapshot != found[0].snapshot) => {
+            Some(at_ms) if !are_of_one_kind(&found) => {
                 return Err(no_line(at_ms));
             }
             _ => at_ms.map_or_else(|| Ok(all.concat()), |at_ms| line_at(&all, at_ms))?,
@@ -132,8 +132,13 @@ impl Groups {
         let (version, taken_unix_ms) = (newest.version, newest.record.taken_unix_ms);
         let is_of_window = matches!(newest.record.kind, gemel_volume::snapshot::SnapshotKind::Moment { .. });
         let Some(at_ms) = wanted.at_ms.filter(|_| is_of_window && wanted.volume_ids.len() > 1) else {
+            // The name of a received point has its cut. That of another snapshot needs its group too.
+            let cut = match &newest.record {
+                record if gemel_replication::is_recovery_point(record) => 1,
+                record => record.group.filter(|_| !record.name.ends_with("-alone")).unwrap_or(0),
+            };
             let name = if is_of_window { String::new() } else { newest.record.name };
-            return Ok((vec![Candidate { version, taken_unix_ms, ..Candidate::default() }], name));
+            return Ok((vec![Candidate { version, taken_unix_ms, cut, ..Candidate::default() }], name));
         };
         let count = (MAX_POINTS / wanted.volume_ids.len()).min(MAX_POINTS_OF_VOLUME);
         let list = |reply| Request::RecoveryPoints(id, Some((version, count)), reply);
@@ -144,6 +149,16 @@ impl Groups {
             Err(no_line(at_ms))
         }
     }
+}
+
+/// Whether the points for a time are all of windows, or all snapshots of one cut.
+fn are_of_one_kind(found: &[GroupSource]) -> bool {
+    let is_of_first = |source: &GroupSource| {
+        let (cut, first) = (source.points[0].cut, &found[0]);
+        source.snapshot == first.snapshot
+            && (source.snapshot.is_empty() || cut != 0 && cut == first.points[0].cut)
+    };
+    found.len() == 1 || found.iter().all(is_of_first)
 }
 
 /// The consistent points for a time, unless they lack what a volume already had well before it.

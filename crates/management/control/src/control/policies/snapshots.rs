@@ -1,11 +1,10 @@
 //! Takes and expires the snapshots of policies. They carry their schedule's mark, so any primary recognizes them.
 //!
-//! A turn begins with a *round*: one cut of all the policy's volumes. If that fails, or if hosts have to be quiesced, each consistency
-//! group is taken by itself.
-//!
 //! Guarantees: a snapshot that was missed is taken once, as soon as possible. A group that cannot be taken together is taken
 //! volume by volume, under a name that says so, and raises an alert. A group that gains a volume is taken again. No group waits
-//! for another beyond the round. Expiry is that of [`gemel_cluster::rotation`].
+//! for another beyond the [round](rounds). Expiry is that of [`gemel_cluster::rotation`].
+
+mod rounds;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use jiff::tz::TimeZone;
 
+use self::rounds::{Round, Seen};
 use super::Policies;
 use crate::control::retention::delays::{MAX_DELAY, backoff, is_late};
 use crate::control::snapshots::{Snapshots, is_on_schedule};
@@ -72,15 +72,10 @@ struct Group {
     /// Whether each has a primary that answers.
     is_reachable: bool,
     is_led_here: bool,
+    /// How many groups its policy has.
+    count: usize,
     /// The last result of [`Self::has_grown_since`], which all its volumes ask for in every second.
     compared: RefCell<(Weak<Self>, bool)>,
-}
-
-/// Groups that are taken at one cut.
-struct Round {
-    groups: Vec<Rc<Group>>,
-    /// The first of their jobs tries it, and the others wait for that.
-    tried: tokio::sync::OnceCell<()>,
 }
 
 /// The work for one group in one turn.
@@ -100,18 +95,22 @@ impl Policies {
         runner: gemel_jobs::Runner<'_>,
         take_group: impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
     ) {
-        let mut progress = Progress::new();
+        let (mut progress, mut seen) = (Progress::new(), Seen::new());
         let due = |ended: Vec<Progress>| {
             progress.extend(ended.into_iter().flatten());
-            self.due_jobs(&mut progress).into_iter().map(|job| self.follow_group(job, &take_group)).collect()
+            self.due_jobs(&mut progress, &mut seen)
+                .into_iter()
+                .map(|job| self.follow_group(job, &take_group))
+                .collect()
         };
         runner.fan_out(due).await;
     }
 
     /// Finds the work that is due and not running yet, and reports what has failed or is late.
-    fn due_jobs(&self, progress: &mut Progress) -> Vec<Job> {
+    fn due_jobs(&self, progress: &mut Progress, seen: &mut Seen) -> Vec<Job> {
         let (state, mut before, mut jobs) = (self.core.state(), std::mem::take(progress), Vec::new());
-        let declared = std::cell::LazyCell::new(|| Groups::of(&state));
+        let (declared, mut seen_before) =
+            (std::cell::LazyCell::new(|| Groups::of(&state)), std::mem::take(seen));
         for (name, policy) in state.policies().iter().filter(|(_, policy)| !policy.rules.schedules.is_empty())
         {
             let zone = calendar::zone(&policy.rules.time_zone);
@@ -157,8 +156,14 @@ impl Policies {
                         });
                     }
                 }
-                if !self.snapshots.quiesces_hosts() {
-                    form_rounds(&groups, &mut jobs[first_job..]);
+                // A member that runs 1.1.0 does not wait for a round.
+                if !self.snapshots.quiesces_hosts() && state.counts_revisions() {
+                    let earlier = seen_before.remove(&(mark, due_ms)).unwrap_or_default();
+                    rounds::form(&groups, &earlier, &mut jobs[first_job..]);
+                    seen.insert(
+                        (mark, due_ms),
+                        groups.iter().flat_map(|group| group.volumes.keys().copied()).collect(),
+                    );
                 }
                 self.report(name, Some(mark), failure);
             }
@@ -169,8 +174,10 @@ impl Policies {
     }
 
     /// These groups, without the volumes that get no snapshots now.
-    fn groups(&self, state: &ControlState, all: Vec<Vec<&VolumeRecord>>) -> Vec<Rc<Group>> {
-        let node = &self.core.node;
+    fn groups(&self, state: &ControlState, mut all: Vec<Vec<&VolumeRecord>>) -> Vec<Rc<Group>> {
+        all.iter_mut().for_each(|records| records.retain(|record| is_on_schedule(state, record)));
+        all.retain(|records| !records.is_empty());
+        let (node, count) = (&self.core.node, all.len());
         let reachable =
             Vec::from_iter(state.nodes().map(|(name, _)| name).filter(|name| self.core.is_reachable(name)));
         let group = |records: Vec<&VolumeRecord>| Group {
@@ -180,14 +187,10 @@ impl Policies {
                 .iter()
                 .all(|record| record.primary == *node || reachable.contains(&&record.primary)),
             is_led_here: records.iter().map(|record| &record.primary).min() == Some(node),
+            count,
             compared: RefCell::default(),
         };
-        all.into_iter()
-            .map(|records| records.into_iter().filter(|record| is_on_schedule(state, record)).collect())
-            .map(group)
-            .filter(|group| !group.volumes.is_empty())
-            .map(Rc::new)
-            .collect()
+        all.into_iter().map(group).map(Rc::new).collect()
     }
 
     async fn follow_group(
@@ -196,7 +199,7 @@ impl Policies {
         take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
     ) -> Progress {
         if let Some(round) = &job.round {
-            round.tried.get_or_init(|| self.try_round(&job.turn, round, take_group)).await;
+            self.await_round(&job.turn, round, take_group).await;
         }
         let mut progress = Progress::new();
         for (id, mut followed) in std::mem::take(&mut job.due) {
@@ -230,43 +233,6 @@ impl Policies {
         progress
     }
 
-    /// Takes a round, or waits a moment for the node that leads it. A turn that has begun, as before a restart, gets none.
-    async fn try_round(
-        &self,
-        turn: &Turn,
-        round: &Round,
-        take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
-    ) {
-        let has_snapshot = async |group: &Group, id: &VolumeId| {
-            let listed = self.snapshots.list(*id, &group.volumes[id]).await.unwrap_or_default();
-            listed.iter().any(|VolumeSnapshot { record, .. }| {
-                record.group == Some(turn.mark) && turn.includes(record.taken_unix_ms)
-            })
-        };
-        let own =
-            Vec::from_iter(round.groups.iter().flat_map(|group| group.own.iter().map(move |id| (group, id))));
-        let volumes = round.groups.iter().flat_map(|group| group.volumes.values());
-        let is_led_here =
-            self.snapshots.leader_of(&Vec::from_iter(volumes.map(VolumeName::to_string))).as_ref()
-                == Some(&self.core.node);
-        let is_due = async {
-            for (group, id) in &own {
-                if has_snapshot(group, id).await {
-                    return false;
-                }
-            }
-            while !is_led_here && !has_snapshot(own[0].0, own[0].1).await {
-                tokio::time::sleep(ROUND_WAIT / 25).await;
-            }
-            is_led_here
-        };
-        if tokio::time::timeout(ROUND_WAIT, is_due).await == Ok(true)
-            && let Err(error) = self.take_together(turn, &round.groups, take_group).await
-        {
-            tracing::debug!(%error, policy = %turn.policy, "cannot take all snapshots at one cut");
-        }
-    }
-
     /// Each group gets a roster of its own, because it is restored without the others.
     async fn take_together(
         &self,
@@ -274,8 +240,8 @@ impl Policies {
         groups: &[Rc<Group>],
         take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
     ) -> Result<(), Refusal> {
-        let request = turn.request(groups);
-        let name = request.name.clone();
+        let name = turn.name();
+        let request = turn.request(groups, name.clone() + &groups[0].suffix(groups.len()));
         let since_ms = take_group(request, turn.mark).await?.iter().map(|snapshot| snapshot.taken_ms).min();
         for group in groups {
             self.snapshots
@@ -309,9 +275,10 @@ impl Policies {
                 Some(Err(_)) if !group.volumes.keys().all(|id| self.still_applies(turn, *id)) => {
                     return Ok(false);
                 }
-                _ if size == 1 => {
-                    self.take_alone(turn, id, volume, "").await.map(|()| followed.failure = None)?
-                }
+                _ if size == 1 => self
+                    .take_alone(turn, id, volume, &group.suffix(1))
+                    .await
+                    .map(|()| followed.failure = None)?,
                 _ if size <= MAX_GROUP_VOLUMES && waited < self.group_wait(turn, group) => return Ok(false),
                 // It has joined after the group's snapshot, and the leader has restarted since.
                 None if has_snapshot.is_none() => self.take_alone(turn, id, volume, ALONE).await?,
@@ -351,7 +318,8 @@ impl Policies {
         volume: &VolumeName,
         suffix: &str,
     ) -> Result<(), Refusal> {
-        let name = turn.name() + suffix;
+        let stem = turn.name();
+        let name = stem.clone() + suffix;
         let taking = async {
             if !self.still_applies(turn, id) {
                 return Err(Refusal::Elsewhere(message!("volume-temporarily-not-served", volume)));
@@ -361,10 +329,10 @@ impl Policies {
             self.snapshots.take_as(id, volume, SnapshotRecord { group: Some(turn.mark), ..record }).await
         };
         let taken = self.snapshots.with_hosts_quiesced(&[volume], &name, true, taking).await?;
-        if suffix.is_empty() {
+        if suffix != ALONE {
             // Its group may have had more volumes until now.
             let members = [(id, volume.clone())].into();
-            self.snapshots.record_roster(Some(&name), members, taken.record.taken_unix_ms).await;
+            self.snapshots.record_roster(Some(&stem), members, taken.record.taken_unix_ms).await;
         }
         Ok(())
     }
@@ -438,6 +406,13 @@ impl Followed {
 }
 
 impl Group {
+    /// Ends the name of a cut that has so many groups, beginning with this one. A restore by name relies on a name meaning one
+    /// instant, so only a cut of the whole policy has none.
+    fn suffix(&self, taken: usize) -> String {
+        let first = self.volumes.keys().next().filter(|_| taken < self.count);
+        first.map(|id| format!("-{}", id.0)).unwrap_or_default()
+    }
+
     fn has_grown_since(&self, earlier: &Rc<Self>) -> bool {
         let mut compared = self.compared.borrow_mut();
         if compared.0.as_ptr() != Rc::as_ptr(earlier) {
@@ -466,50 +441,20 @@ impl Turn {
         format!("{}-{every}{days}-{}", self.policy, show_seconds(now_ms()))
     }
 
-    fn request(&self, groups: &[Rc<Group>]) -> CreateSnapshotGroupRequest {
+    fn request(&self, groups: &[Rc<Group>], name: String) -> CreateSnapshotGroupRequest {
         CreateSnapshotGroupRequest {
             volumes: groups
                 .iter()
                 .flat_map(|group| group.volumes.values())
                 .map(VolumeName::to_string)
                 .collect(),
-            name: self.name(),
+            name,
             protected_until_ms: self.schedule.interval.protected_until_unix_ms(now_ms()),
             ..CreateSnapshotGroupRequest::default()
         }
     }
 }
 
-/// Divides a policy's groups into rounds that fit into a cut. A round is held if the turn is new to all its volumes here.
-fn form_rounds(groups: &[Rc<Group>], jobs: &mut [Job]) {
-    let is_new = |job: &&mut Job| {
-        job.due.len() == job.group.own.len()
-            && job.due.iter().all(|(_, followed)| {
-                followed.retry_at.is_none()
-                    && followed.done.as_ref().is_none_or(|(done, _)| *done != job.turn)
-            })
-    };
-    let mut new = BTreeMap::from_iter(jobs.iter_mut().filter(is_new).map(|job| (job.group.own[0], job)));
-    let mut rest = groups
-        .iter()
-        .filter(|group| group.is_reachable && group.volumes.len() <= MAX_GROUP_VOLUMES)
-        .peekable();
-    while !new.is_empty() && rest.peek().is_some() {
-        let (mut groups, mut count) = (Vec::new(), 0);
-        while let Some(group) = rest.next_if(|group| count + group.volumes.len() <= MAX_GROUP_VOLUMES) {
-            count += group.volumes.len();
-            groups.push(group.clone());
-        }
-        let own = Option::<Vec<_>>::from_iter(
-            groups.iter().filter_map(|group| group.own.first()).map(|id| new.remove(id)),
-        );
-        let round = (groups.len() > 1).then(|| Rc::new(Round { groups, tried: Default::default() }));
-        own.into_iter().flatten().for_each(|job| job.round.clone_from(&round));
-    }
-}
-
-/// How long a node waits for the one that leads a round.
-const ROUND_WAIT: Duration = Duration::from_secs(5);
 /// Ends the name of a snapshot that was taken without its group.
 const ALONE: &str = "-alone";
 /// The delay before a failed snapshot is retried.
