@@ -113,7 +113,11 @@ pub enum ReplicationVerb {
     /// Replicate a promoted volume and its group back to the former source.
     ///
     /// No host may be logged in to the volumes there. They change only once `gemel replication accept` or `promote` is run
-    /// there; until then, the data goes to a copy beside each.
+    /// there; until then, the data goes to a read-only copy beside each. Delete that copy to decline.
+    ///
+    /// `gemel replication switch` does a whole failback. To do it step by step, run `accept` there and `reverse` here. Then
+    /// stop the hosts here, log them out, and send the last changes with `run --wait`. Finally, run `promote` there,
+    /// `accept` here, and `reverse` there.
     Reverse {
         /// The promoted volume.
         #[arg(required_unless_present = "label")]
@@ -134,7 +138,8 @@ pub enum ReplicationVerb {
     /// Make an existing volume a replica: a first copy that was imported here, a promotion that you want to undo, or a
     /// source that gives way to its promoted replica.
     ///
-    /// Its contents are kept as a snapshot, and only what differs from them is sent.
+    /// Its contents are kept in a snapshot named `before-replication-…` until you delete that. Only what differs from them
+    /// is sent.
     Accept {
         /// The volume.
         #[arg(required_unless_present = "label")]

@@ -163,7 +163,7 @@ impl Volume {
         matches!(self.role(), "replica" | "promoting")
     }
 
-    /// Whether its replica was promoted. A site that starts then takes no writes to it (disaster-recovery.md, Recover).
+    /// Whether its replica was promoted. A site that starts then takes no writes to it (disaster-recovery.md, Recover a platform).
     pub fn is_superseded(&self) -> bool {
         self.role() == "source" && self.facts["replication"]["state"] == "diverged"
     }

@@ -251,3 +251,20 @@ fn a_time_without_a_window_takes_the_last_snapshot_within_its_interval() {
     run(&node, "snapshot schedule log --every 1min --keep 3");
     assert!(refusal(&node, &format!("volume clone log stale --at {overdue}")).contains("nearest: second"));
 }
+
+#[test]
+fn a_volume_that_was_promoted_by_name_is_switched_back_with_a_label() {
+    let (campus, third) = paired(&[]);
+    run(&campus, "volume create db --size 1M");
+    run(&campus, "replication add db --to dr");
+    run(&campus, "replication run db --wait");
+    run(&third, "replication promote db --confirm db");
+    third.fill("db", &noise(1, 1 << 20));
+    for site in [&campus, &third] {
+        run(site, "volume set db --label platform=pve");
+    }
+    by_label(&third, "switch --to test");
+    by_label(&campus, "switch --from dr");
+    run(&campus, "job wait switch:platform=pve");
+    assert!(campus.contents("db") == noise(1, 1 << 20));
+}

@@ -230,7 +230,7 @@ fn neglected_protection(view: &View, volume: &Volume) -> Option<&'static str> {
         policy["remote"] == replication["remote"]
             && (1..replication.number("every_seconds")).contains(&policy.number("replication_every_seconds"))
     };
-    // Until it is accepted, a reversal goes to an incoming copy (disaster-recovery.md, Recover).
+    // Until it is accepted, a reversal goes to an incoming copy (commands.md, replication reverse).
     let is_destination = |far: &Volume| {
         far.name().split("-incoming-").next() == Some(volume.remote_name())
             || far.is_known_as(volume.remote_name(), view)
