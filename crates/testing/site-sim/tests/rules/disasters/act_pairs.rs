@@ -285,6 +285,11 @@ fn advice(refusal: &str) -> (Place, &'static str, &str) {
     let word_after = |words: &str| refusal.split_once(words)?.1.split(' ').next();
     let advised = [
         (Campus, "volume delete NAME --force", word_before(" declines it")),
+        (
+            Campus,
+            "replication promote NAME --confirm NAME --partial",
+            word_before(" since it became a replica"),
+        ),
         (Third, "remote set REMOTE --quota 1G", word_before(" --quota SIZE")),
         (
             Third,
