@@ -20,12 +20,14 @@ use super::web::Web;
 
 pub struct Fixture {
     pub site: Site,
+    /// Whether any machine runs the previous release.
+    is_mixed: bool,
 }
 
 impl Fixture {
     pub fn unpack(name: &str) -> Self {
         let archive = root().join(format!("tests/system/fixtures/site-{name}.tar.xz"));
-        Self { site: Site::unpack(&archive) }
+        Self { site: Site::unpack(&archive), is_mixed: false }
     }
 
     /// The first release has no third site.
@@ -38,6 +40,7 @@ impl Fixture {
     }
 
     pub fn start(&mut self, previous: &[&str]) {
+        self.is_mixed = !previous.is_empty();
         for machine in self.machines() {
             match previous.contains(&machine) {
                 true => self.site.start_from(machine, &programs::of_release("PREVIOUS_PROGRAMS")),
@@ -63,7 +66,10 @@ impl Fixture {
                 let recorded =
                     fs::read_to_string(self.expected(&format!("lists/{machine}/{command}"))).unwrap();
                 for mut item in parse_lines(&recorded) {
-                    // Up to 1.1.0, these were listed as manual.
+                    if self.is_mixed && now.iter().any(|listed| differences(&item, listed).is_empty()) {
+                        continue;
+                    }
+                    // A primary of 1.1.0 or earlier lists these as manual.
                     for (prefix, kind) in [("replication-", "replication"), ("before-rollback-", "rollback")]
                     {
                         if command == "snapshot_list" && text(&item["name"]).starts_with(prefix) {
