@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use gemel_counterparts::initiator::{Session, write_command};
 use gemel_harness::cluster::{Cluster, ClusterSettings};
 use gemel_iscsi::initiator::{Event, LoginSettings};
+use serde_json::Value;
 
 const NODES: [&str; 2] = ["a", "b"];
 /// Three rounds, a minute apart.
@@ -37,8 +38,7 @@ fn main() {
 
     println!("{} writes a second", writes.len() as u64 / DURATION.as_secs());
     println!("{:<10}{:>20}{:>20}", "volumes", "longest write, ms", "10 s earlier, ms");
-    let snapshots = cluster.try_ask("a", &["--json", "snapshot", "list"]).unwrap();
-    let snapshots = snapshots.as_array().unwrap();
+    let snapshots = run(&cluster, "snapshot list");
     for name in BTreeSet::from_iter(snapshots.iter().map(|snapshot| snapshot["name"].as_str())) {
         let round = Vec::from_iter(snapshots.iter().filter(|snapshot| snapshot["name"].as_str() == name));
         let taken_ms = round[0]["taken_ms"].as_u64().unwrap();
@@ -48,8 +48,11 @@ fn main() {
     }
 }
 
-fn run(cluster: &Cluster, command: &str) {
-    cluster.administer("a", &Vec::from_iter(command.split(' ')));
+/// Runs the command line, and returns the objects that it prints.
+fn run(cluster: &Cluster, command: &str) -> Vec<Value> {
+    let output = cluster.gemel("a", &Vec::from_iter(command.split(' ').chain(["--json"])));
+    assert!(output.status.success(), "{command}: {output:?}");
+    serde_json::Deserializer::from_slice(&output.stdout).into_iter().map(Result::unwrap).collect()
 }
 
 /// Creates a node's volumes, and logs in as their host.
@@ -60,7 +63,7 @@ fn prepare(cluster: &Cluster, node: &str, luns: usize) -> Session {
         run(cluster, &format!("volume create {node}{lun} --size 16M --primary {node} --label busy=yes"));
         run(cluster, &format!("access allow {node}{lun} host:host-{node} --lun {lun}"));
     }
-    let access = cluster.try_ask("a", &["--json", "access", "list", &format!("{node}0")]).unwrap();
+    let access = run(cluster, &format!("access list {node}0"));
     let login = LoginSettings::normal(&initiator, access[0]["target"].as_str().unwrap());
     Session::open(cluster.portal(node), login).unwrap()
 }
