@@ -399,6 +399,17 @@ fn deleting() {
 }
 
 #[test]
+fn a_relabelling_asks_no_node_for_its_report() {
+    let label =
+        |value: &str| SetVolumeRequest { labels: [("app".to_owned(), value.to_owned())].into(), ..set("db") };
+    let mut site = Site::new();
+    assert_eq!(site.call(&label("epr")), "changed");
+    let plan = site.plan(&label("lab")).unwrap();
+    assert!(matches!(plan.change(), Change::Commands(all) if matches!(all[0], Command::KeepLabels(_))));
+    assert!(!plan.needs_reports());
+}
+
+#[test]
 fn many_volumes_change_together_or_not_at_all() {
     let mut site = Site::new().with_snapshot("daily", None);
     assert_eq!(site.call(&clone("daily", "copy")), "changed");

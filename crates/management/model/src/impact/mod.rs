@@ -90,6 +90,7 @@ fn needs_reports(state: &ControlState, command: &Command) -> bool {
         }),
         Command::CreateVolume { .. }
         | Command::CloneVolume { .. }
+        | Command::KeepLabels(_)
         | Command::RenameVolume { .. }
         | Command::ResizeVolume { .. }
         | Command::Hosts(HostCommand::CheckExclusive { .. } | HostCommand::CheckReleased { .. })

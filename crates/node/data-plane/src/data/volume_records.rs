@@ -58,6 +58,12 @@ impl VolumeRecords {
         self.store.volume_record(volume).map(|(bytes, _)| Record::decode(&bytes))
     }
 
+    /// Its replica part alone. Every report needs that of each volume, and decoding the label would cost far more.
+    pub(super) fn replica_part(&self, volume: VolumeId) -> Option<Bytes> {
+        let (bytes, _) = self.store.volume_record(volume)?;
+        Some(bytes.slice_ref(split(&bytes).map_or(&bytes[..], |(replica, _)| replica)))
+    }
+
     /// Changes a record and its settings durably.
     pub(super) async fn change(
         &self,

@@ -122,7 +122,7 @@ impl DiskPool {
     }
 
     pub(crate) fn volume_record(&self, volume: VolumeId) -> Option<Bytes> {
-        self.records.get(volume).map(|record| record.replica.into())
+        self.records.replica_part(volume)
     }
 
     /// Replaces the record durably.
