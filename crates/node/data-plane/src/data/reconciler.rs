@@ -28,6 +28,8 @@ use gemel_store_api::source::ForeignDisk;
 pub(super) struct Reconciler {
     events: EventReporter,
     has_reported: Cell<bool>,
+    /// The state by which the rollbacks were last paced. That looks at every volume, and one call follows a state several times.
+    paced_index: Cell<Option<u64>>,
     pub(super) is_stopping: Cell<bool>,
     /// With the time of the last attempt, and whether that was to free the volume.
     failures: RefCell<BTreeMap<VolumeId, (Message, Instant, bool)>>,
@@ -47,6 +49,7 @@ impl Reconciler {
         Self {
             events,
             has_reported: Cell::default(),
+            paced_index: Cell::default(),
             is_stopping: Cell::default(),
             failures: RefCell::default(),
         }
@@ -110,7 +113,10 @@ impl DataThread {
                 tracing::debug!(%error, "cannot bring the pool in line with the control state");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            let _ = tokio::time::timeout(RETRY_DELAY, self.follower.changed.notified()).await;
+            if tokio::time::timeout(RETRY_DELAY, self.follower.changed.notified()).await.is_err() {
+                // A rollback may have begun without a change of the state.
+                self.reconciler.paced_index.set(None);
+            }
         }
     }
 
@@ -247,10 +253,15 @@ impl DataThread {
     /// Gives the work in the pool and in the volumes its pauses, limits and saved cursors.
     fn pace_jobs(&self) {
         let Some(state) = self.follower.state() else { return };
+
         let own = state.nodes().find(|(name, _)| **name == self.follower.node);
         self.pool.set_paces(|kind, run| {
             state.pace(kind.on(own.map_or(1, |(_, node)| node.portal_group_tag), run))
         });
+        let index = Some(state.applied_index());
+        if self.reconciler.paced_index.replace(index) == index {
+            return;
+        }
         for volume in self.volumes.rolling_back() {
             if let Some((mark, cursor)) = state.volume_by_id(volume.id()).and_then(|record| record.rollback) {
                 volume.resume_rollback(mark, cursor);
