@@ -405,7 +405,7 @@ fn a_relabelling_asks_no_node_for_its_report() {
     let mut site = Site::new();
     assert_eq!(site.call(&label("epr")), "changed");
     let plan = site.plan(&label("lab")).unwrap();
-    assert!(matches!(plan.change(), Change::Commands(all) if matches!(all[0], Command::KeepLabels(_))));
+    assert!(matches!(plan.commands()[0], Command::KeepLabels(_)));
     assert!(!plan.needs_reports());
 }
 
