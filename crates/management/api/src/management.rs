@@ -27,6 +27,7 @@ mod rehearsal;
 mod replication;
 mod snapshots;
 mod timeline;
+mod together;
 mod verification;
 mod volume_lifecycle;
 mod volumes;
@@ -35,8 +36,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, Stream, StreamExt};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -62,7 +64,7 @@ use gemel_control::control::scopes::Need;
 use gemel_control::control::{Control, Refusal, status};
 use gemel_control::history::History;
 use gemel_control::opaque::Opaque;
-use gemel_jobs::JobKind;
+use gemel_jobs::{JobKind, Runner};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::event_log::EventLog;
 use gemel_node::peer_clients::{PeerClients, forwarded, is_forwarded};
@@ -106,6 +108,21 @@ impl ManagementService {
             history: history.into(),
             replication: ReplicationHandle::default().into(),
         }
+    }
+
+    /// Has the runner do the periodic work that needs the other node or the management calls, until it is dropped.
+    pub async fn run(self: Arc<Self>) {
+        let runner = self.control.runner();
+        let work = [
+            self.history.run(&self.control).boxed_local(),
+            self.clone().send_alerts().boxed_local(),
+            self.watch_differences(&runner).boxed_local(),
+            self.follow_policies(&runner).boxed_local(),
+            self.rebalance_after_outages(&runner).boxed_local(),
+            self.copy_peer_events(&runner).boxed_local(),
+            self.watch_hosts(&runner).boxed_local(),
+        ];
+        FuturesUnordered::from_iter(work).count().await;
     }
 }
 

@@ -12,8 +12,8 @@ use super::show::table;
 use gemel_cluster::state::former_chap::FORMER_PREFIX;
 use gemel_rpc::management::{
     AccessEntry, AllowAccessRequest, AllowAccessResponse, ChangeHostGroupRequest, Chap, ChapCredential,
-    ClearChapRequest, DenyAccessRequest, GetStatusRequest, HostGroup, ListAccessRequest, ListChapRequest,
-    ListHostGroupsRequest, ListHostsRequest, RemoveHostGroupRequest, SetChapRequest,
+    ClearChapRequest, DenyAccessRequest, DenyAccessResponse, GetStatusRequest, HostGroup, ListAccessRequest,
+    ListChapRequest, ListHostGroupsRequest, ListHostsRequest, RemoveHostGroupRequest, SetChapRequest,
 };
 use gemel_service::terminal;
 
@@ -23,18 +23,16 @@ pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Resul
         AccessVerb::Allow { volume, initiator, read_only, read_write, lun, force } => {
             let has_lun = lun.as_ref().is_some_and(|lun| lun != "none");
             let volumes = selection::names(client, &[volume], false).await?;
-            let allow = async |volume: String| {
-                let (shown, is_snapshot) = (format!("{initiator} on {volume}"), volume.contains('@'));
-                let request = AllowAccessRequest {
-                    volume,
-                    initiator: initiator.clone(),
-                    read_only: (read_only || read_write).then_some(read_only),
-                    lun: lun.clone().unwrap_or_default(),
-                    force,
-                    ..Default::default()
-                };
-                let AllowAccessResponse { volume, target, wwid, lun, read_only } =
-                    client.allow_access(request).await?.into_inner();
+            let request = |volume| AllowAccessRequest {
+                volume,
+                initiator: initiator.clone(),
+                read_only: (read_only || read_write).then_some(read_only),
+                lun: lun.clone().unwrap_or_default(),
+                force,
+                ..Default::default()
+            };
+            let report = |name: &str, AllowAccessResponse { volume, target, wwid, lun, read_only }| {
+                let (shown, is_snapshot) = (format!("{initiator} on {name}"), name.contains('@'));
                 let mut text = match (is_snapshot, read_only) {
                     (true, _) => format!("allowed {shown}, read-only, as volume {volume}\n"),
                     (false, true) => format!("allowed {shown}, read-only\n"),
@@ -54,7 +52,7 @@ pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Resul
                 let result = json!({ "result": "allowed", "name": shown, "volume": volume, "target": target, "lun": lun, "wwid": wwid });
                 output.one(&result, |_| text.clone())
             };
-            selection::each(output, volumes, allow).await?;
+            selection::together(client, output, volumes, request, report).await?;
             if force {
                 show_alerts(client, "duplicate-namespace").await;
             }
@@ -62,10 +60,9 @@ pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Resul
         }
         AccessVerb::Deny { volume, initiator, release_lun } => {
             let volumes = selection::names(client, &[volume], false).await?;
-            let deny = async |volume: String| {
+            let request = |volume| DenyAccessRequest { volume, initiator: initiator.clone(), release_lun };
+            let report = |volume: &str, DenyAccessResponse { still_allowed_by: others }| {
                 let shown = format!("{initiator} on {volume}");
-                let request = DenyAccessRequest { volume, initiator: initiator.clone(), release_lun };
-                let others = client.deny_access(request).await?.into_inner().still_allowed_by;
                 if !others.is_empty() {
                     terminal::notice(&format!(
                         "warning: {shown} still has access through {}",
@@ -74,7 +71,7 @@ pub async fn run(client: &mut Client, output: Output, verb: AccessVerb) -> Resul
                 }
                 output.done("denied", &shown)
             };
-            selection::each(output, volumes, deny).await
+            selection::together(client, output, volumes, request, report).await
         }
         AccessVerb::List { volume } => {
             let request = ListAccessRequest { volume: volume.unwrap_or_default() };

@@ -1,12 +1,15 @@
 //! Commands for several volumes: a list of names, and `label:KEY=VALUE` for all volumes with a label.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
 use super::host;
 use super::impact::print_plan;
 
-use gemel_rpc::management::ListVolumesRequest;
+use gemel_rpc::management::{ChangeVolumesRequest, ListVolumesRequest};
+use gemel_rpc::together::Joinable;
 use gemel_service::terminal;
 
 /// The help text of an argument that selects volumes.
@@ -34,7 +37,7 @@ pub async fn names(client: &mut Client, typed: &[String], deleted: bool) -> Resu
         }
         names.extend(listed.volumes.into_iter().map(|volume| volume.name));
     }
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
     // The node says what is wrong with an empty name.
     Ok(if names.is_empty() { vec![String::new()] } else { names })
@@ -73,28 +76,33 @@ async fn among(
     if is_planned { Err(CliError::Planned(None)) } else { Ok(()) }
 }
 
-/// Changes volumes with one call for those of each node. A part that is refused is halved, down to volumes that `one` reports.
-pub async fn together(
+/// Makes the requests for these volumes with one call for those of each node. A part that is refused is halved, down to single
+/// calls, whose refusals are reported.
+pub async fn together<C: Joinable>(
     client: &mut Client,
     output: Output,
     names: Vec<String>,
-    mut many: impl AsyncFnMut(&mut Client, &[String]) -> Result<(), CliError>,
-    mut one: impl AsyncFnMut(&mut Client, String) -> Result<(), CliError>,
+    request: impl Fn(String) -> C,
+    mut report: impl FnMut(&str, C::Response) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let mut parts = std::collections::BTreeMap::<_, Vec<_>>::new();
+    let mut parts = BTreeMap::<_, Vec<_>>::new();
     if names.len() > MAX_SINGLE_CALLS {
         let listed = client.list_volumes(ListVolumesRequest::default()).await?.into_inner().volumes;
-        let mut primaries = std::collections::BTreeMap::from_iter(
-            listed.into_iter().map(|volume| (volume.name, volume.primary)),
-        );
+        let mut primaries =
+            BTreeMap::from_iter(listed.into_iter().map(|volume| (volume.name, volume.primary)));
         names.iter().for_each(|name| parts.entry(primaries.remove(name)).or_default().push(name.clone()));
     }
-    let mut due =
-        Vec::from_iter(parts.iter().filter(|(primary, _)| primary.is_some()).map(|(_, part)| &part[..]));
-    let mut done = std::collections::BTreeSet::new();
+    let (mut due, mut done) = (Vec::from_iter(parts.values().map(Vec::as_slice)), BTreeSet::new());
     while let Some(part) = due.pop() {
-        match print_plan(output, many(client, part).await) {
-            Ok(()) | Err(CliError::Planned(_)) => done.extend(part),
+        let joined = ChangeVolumesRequest::join(&Vec::from_iter(part.iter().cloned().map(&request)));
+        match print_plan(output, client.change_volumes(joined).await.map_err(CliError::from)) {
+            Ok(answer) => {
+                part.iter()
+                    .zip(answer.get_ref().split::<C>()?)
+                    .try_for_each(|(name, response)| report(name, response))?;
+                done.extend(part);
+            }
+            Err(CliError::Planned(_)) => done.extend(part),
             Err(CliError::Refused(_)) if part.len() > MAX_SINGLE_CALLS => {
                 let (first, second) = part.split_at(part.len() / 2);
                 due.extend([second, first]);
@@ -104,7 +112,8 @@ pub async fn together(
         }
     }
     let rest = Vec::from_iter(names.iter().filter(|name| !done.contains(name)).cloned());
-    among(output, names.len(), rest, async |name| one(client, name).await).await?;
+    let one = async |name: String| report(&name, request(name.clone()).send(client).await?.into_inner());
+    among(output, names.len(), rest, one).await?;
     if client.is_dry_run() && !done.is_empty() { Err(CliError::Planned(None)) } else { Ok(()) }
 }
 

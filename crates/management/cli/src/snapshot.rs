@@ -12,7 +12,7 @@ use super::error::CliError;
 use super::image::DiffArguments;
 use super::restore::{self, CloneArguments, RollbackArguments};
 use super::selection::{self, HELP};
-use super::volume::for_each;
+use super::volume::change;
 use super::{image, show};
 use gemel_rpc::management::{
     CreateSnapshotGroupRequest, CreateSnapshotRequest, DeleteSnapshotRequest, GetVolumeRequest,
@@ -192,32 +192,31 @@ pub(super) async fn run(client: &mut Client, output: Output, verb: SnapshotVerb)
         SnapshotVerb::Diff(arguments) => image::diff(client, output, arguments).await,
         SnapshotVerb::Window { volume, window } => {
             let seconds = Some(window.as_secs());
-            let set = async |client: &mut Client, volume| {
-                Ok(client.set_retention_window(SetRetentionWindowRequest { volume, seconds }).await?)
-            };
-            for_each(client, output, (&[volume], false), set).await
+            let volumes = selection::names(client, &[volume], false).await?;
+            change(client, output, volumes, |volume| SetRetentionWindowRequest { volume, seconds }).await
         }
         SnapshotVerb::Schedule { volumes, every, keep, protect_for, off: _ } => {
             let every_seconds = every.map_or(0, |every| every.as_secs());
             // Zero means all schedules.
             let ended = every.filter(|_| keep.is_none()).map_or(0, |every| every.as_secs().max(1));
-            let set = async |client: &mut Client, volume: String| {
-                let mut protect_seconds = protect_for.map_or(0, |length| length.as_secs());
-                // The request replaces the whole schedule, and an omitted protection has to stay.
-                if keep.is_some() && protect_for.is_none() {
-                    let known =
-                        client.get_volume(GetVolumeRequest { name: volume.clone() }).await?.into_inner();
-                    let same = known
-                        .snapshot_schedules
-                        .iter()
-                        .find(|schedule| schedule.every_seconds == every_seconds);
-                    protect_seconds = same.map_or(0, |schedule| schedule.protect_seconds);
-                }
+            let volumes = selection::names(client, &volumes, false).await?;
+            // The request replaces the whole schedule, and an omitted protection has to stay.
+            let mut present = BTreeMap::new();
+            for name in volumes.iter().filter(|_| keep.is_some() && protect_for.is_none()) {
+                let schedules = match client.get_volume(GetVolumeRequest { name: name.clone() }).await {
+                    Err(status) if status.code() == tonic::Code::NotFound => continue,
+                    known => known?.into_inner().snapshot_schedules,
+                };
+                let same = schedules.iter().find(|schedule| schedule.every_seconds == every_seconds);
+                present.extend(same.map(|schedule| (name.clone(), schedule.protect_seconds)));
+            }
+            let request = |volume: String| {
+                let protect_seconds =
+                    protect_for.map(|length| length.as_secs()).or(present.get(&volume).copied()).unwrap_or(0);
                 let schedule = keep.map(|keep| SnapshotSchedule { every_seconds, keep, protect_seconds });
-                let request = SetSnapshotScheduleRequest { volume, schedule, every_seconds: ended };
-                Ok(client.set_snapshot_schedule(request).await?)
+                SetSnapshotScheduleRequest { volume, schedule, every_seconds: ended }
             };
-            for_each(client, output, (&volumes, false), set).await
+            change(client, output, volumes, request).await
         }
     }
 }

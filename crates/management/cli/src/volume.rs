@@ -9,7 +9,8 @@ use super::commands::Output;
 use super::error::CliError;
 use super::plan::PlanOptions;
 use super::{host, image, prompt, selection, show};
-use gemel_rpc::management::ChangeVolumesRequest;
+use gemel_rpc::together::Joinable;
+
 use gemel_rpc::management::{
     AdoptVolumesRequest, CreateVolumeRequest, DeleteVolumeRequest, DeleteVolumeResponse, DetachCloneRequest,
     GetVolumeRequest, ListVolumesRequest, MoveVolumeRequest, PurgeVolumeRequest, RebalanceVolumesRequest,
@@ -81,7 +82,8 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
                 labels: remove_label.into_iter().chain(label).collect(),
                 ..SetVolumeRequest::default()
             };
-            return set(client, output, &names, request).await;
+            let names = selection::names(client, &names, false).await?;
+            return change(client, output, names, |name| SetVolumeRequest { name, ..request.clone() }).await;
         }
         VolumeVerb::Clone(arguments) if arguments.is_group() => {
             return super::restore::clone_group(client, output, arguments).await;
@@ -96,17 +98,21 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
             client.rename_volume(RenameVolumeRequest { name, new_name }).await?
         }
         VolumeVerb::Move { names, to } => {
-            let act = async |client: &mut Client, name| {
-                Ok(client.move_volume(MoveVolumeRequest { name, to: to.clone() }).await?)
+            let names = selection::names(client, &names, false).await?;
+            let text = text_for(&names);
+            let act = async |name| {
+                output.one(
+                    client.move_volume(MoveVolumeRequest { name, to: to.clone() }).await?.get_ref(),
+                    text,
+                )
             };
-            return for_each(client, output, (&names, false), act).await;
+            return selection::each(output, names, act).await;
         }
         VolumeVerb::Home { name, node } => {
             let home = if node == "none" { String::new() } else { node };
-            let set = async |client: &mut Client, name| {
-                Ok(client.set_volume_home(SetVolumeHomeRequest { name, home: home.clone() }).await?)
-            };
-            return for_each(client, output, (&[name], false), set).await;
+            let names = selection::names(client, &[name], false).await?;
+            return change(client, output, names, |name| SetVolumeHomeRequest { name, home: home.clone() })
+                .await;
         }
         VolumeVerb::Rebalance { dry_run } => return rebalance(client, output, dry_run).await,
         VolumeVerb::Show { name } => client.get_volume(GetVolumeRequest { name }).await?,
@@ -122,10 +128,8 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
                 .await?
         }
         VolumeVerb::Undelete { names } => {
-            let act = async |client: &mut Client, name| {
-                Ok(client.undelete_volume(UndeleteVolumeRequest { name }).await?)
-            };
-            return for_each(client, output, (&names, true), act).await;
+            let names = selection::names(client, &names, true).await?;
+            return change(client, output, names, |name| UndeleteVolumeRequest { name }).await;
         }
         VolumeVerb::List { search, label, deleted, unprotected } => {
             let request = ListVolumesRequest {
@@ -152,22 +156,18 @@ pub async fn run(client: &mut Client, output: Output, verb: VolumeVerb) -> Resul
         VolumeVerb::Delete { names, force, confirm, purge, deferred } => {
             let names = selection::names(client, &names, false).await?;
             confirm_deletion(client, &names, confirm, purge)?;
-            return delete(
-                client,
-                output,
-                names,
-                DeleteVolumeRequest { name: String::new(), force, purge, deferred },
-            )
+            let request = |name| DeleteVolumeRequest { name, force, purge, deferred };
+            return selection::together(client, output, names, request, |name, response| {
+                report_deletion(output, name, response)
+            })
             .await;
         }
         VolumeVerb::Purge { names, confirm } => {
             let names = selection::names(client, &names, true).await?;
             confirm_deletion(client, &names, confirm, true)?;
-            let purge = async |name: String| {
-                client.purge_volume(PurgeVolumeRequest { name: name.clone() }).await?;
-                output.done("purged", &name)
-            };
-            return selection::each(output, names, purge).await;
+            let report = |name: &str, _| output.done("purged", name);
+            return selection::together(client, output, names, |name| PurgeVolumeRequest { name }, report)
+                .await;
         }
     };
     output.one(&volume.into_inner(), show::volume)
@@ -195,16 +195,15 @@ async fn set_mirror(
     .await
 }
 
-/// Runs a call for each selected volume, among the live or the deleted ones.
-pub async fn for_each(
+/// Makes a request for each of these volumes, and prints the changed volumes.
+pub async fn change<C: Joinable<Response = Volume>>(
     client: &mut Client,
     output: Output,
-    (typed, deleted): (&[String], bool),
-    act: impl AsyncFn(&mut Client, String) -> Result<Response<Volume>, CliError>,
+    names: Vec<String>,
+    request: impl Fn(String) -> C,
 ) -> Result<(), CliError> {
-    let names = selection::names(client, typed, deleted).await?;
     let text = text_for(&names);
-    selection::each(output, names, async |name| output.one(act(client, name).await?.get_ref(), text)).await
+    selection::together(client, output, names, request, |_, volume| output.one(&volume, text)).await
 }
 
 /// Moves the volumes one by one, so that the progress shows.
@@ -251,57 +250,9 @@ fn confirm_deletion(
     })
 }
 
-async fn set(
-    client: &mut Client,
-    output: Output,
-    typed: &[String],
-    request: SetVolumeRequest,
-) -> Result<(), CliError> {
-    let names = selection::names(client, typed, false).await?;
-    let (text, of) = (text_for(&names), |name| SetVolumeRequest { name, ..request.clone() });
-    let many = async |client: &mut Client, names: &[String]| {
-        let request =
-            ChangeVolumesRequest { settings: names.iter().cloned().map(of).collect(), ..Default::default() };
-        client
-            .change_volumes(request)
-            .await?
-            .get_ref()
-            .volumes
-            .iter()
-            .try_for_each(|volume| output.one(volume, text))
-    };
-    let one =
-        async |client: &mut Client, name| output.one(client.set_volume(of(name)).await?.get_ref(), text);
-    selection::together(client, output, names, many, one).await
-}
-
 /// Several volumes get a line each, not a page.
 fn text_for(names: &[String]) -> fn(&Volume) -> String {
     if names.len() == 1 { show::volume } else { |volume| format!("{}: done\n", volume.name) }
-}
-
-async fn delete(
-    client: &mut Client,
-    output: Output,
-    names: Vec<String>,
-    request: DeleteVolumeRequest,
-) -> Result<(), CliError> {
-    let of = |name| DeleteVolumeRequest { name, ..request.clone() };
-    let many = async |client: &mut Client, names: &[String]| {
-        // Only a single call can defer a deletion for its clones alone.
-        let deletions =
-            names.iter().map(|name| DeleteVolumeRequest { deferred: false, ..of(name.clone()) }).collect();
-        let deleted = client
-            .change_volumes(ChangeVolumesRequest { deletions, ..Default::default() })
-            .await?
-            .into_inner()
-            .deleted;
-        names.iter().zip(deleted).try_for_each(|(name, response)| report_deletion(output, name, response))
-    };
-    let one = async |client: &mut Client, name: String| {
-        report_deletion(output, &name, client.delete_volume(of(name.clone())).await?.into_inner())
-    };
-    selection::together(client, output, names, many, one).await
 }
 
 fn report_deletion(

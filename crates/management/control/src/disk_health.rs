@@ -7,7 +7,7 @@
 //! The pool itself handles disks that fail a write or hang.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+
 use std::time::Instant;
 
 use super::control::disks::is_failed_successor;
@@ -19,8 +19,9 @@ use gemel_node::disk_health::{Health, POLL_INTERVAL, smart};
 use gemel_node::engine::{DiskReport, DiskState, PoolReport};
 use gemel_node::event_log::EventReporter;
 
-/// Monitors the disks forever. Retires failing disks if `retires` is set.
-pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
+/// Monitors the disks forever.
+pub(crate) async fn run(control: &Control) {
+    let (events, retires) = (&control.core.events, control.config.pool.retire_failing_disks);
     let (mut conduct, mut refused, mut is_first_poll) = (DiskBehaviour::default(), Refusals::default(), true);
     let (records, node) = (&control.data_plane.disk_records, control.core.node());
     let poll = async || {
@@ -35,7 +36,7 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
         before
             .iter()
             .zip(&after)
-            .for_each(|(before, after)| report_change(&events, node.as_str(), before, after));
+            .for_each(|(before, after)| report_change(events, node.as_str(), before, after));
         let Ok(report) = control.data_plane.report().await else { return };
         refused.note_spares(&report.pool);
         if let Some((disk, reason)) = to_be_retired(&report.pool)

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -109,7 +109,7 @@ impl History {
     }
 
     /// Samples the node forever.
-    pub async fn run(self: Arc<Self>, control: Arc<Control>) {
+    pub async fn run(&self, control: &Control) {
         control
             .runner()
             .repeat(SAMPLE_INTERVAL, async || {

@@ -8,7 +8,7 @@ pub mod actor;
 pub mod alerts;
 pub mod cluster_stop;
 pub mod control;
-pub mod disk_health;
+mod disk_health;
 mod disk_records;
 pub mod history;
 pub mod opaque;

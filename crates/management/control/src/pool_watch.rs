@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -46,8 +46,8 @@ pub(super) enum Level {
 }
 
 /// Monitors the pool forever.
-pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporter) {
-    let path = state_dir.join(NAME);
+pub(crate) async fn run(control: &Control) {
+    let (path, events) = (control.config.state_dir.join(NAME), &control.core.events);
     let mut growth = Growth::load(&path);
     let (mut level, mut quotas) = (Level::default(), QuotaWatch::default());
     control
@@ -56,7 +56,7 @@ pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporte
             if let Ok(report) = control.data_plane.report().await
                 && report.pool.capacity_bytes > 0
             {
-                quotas.look(&control.volumes.quotas(&report), &events);
+                quotas.look(&control.volumes.quotas(&report), events);
                 let (now_ms, pool) = (now_ms(), &report.pool);
                 let (used, capacity) = (pool.used_bytes, pool.capacity_bytes);
                 if growth.look(now_ms, used)
@@ -67,7 +67,7 @@ pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporte
                 control.disks.set_forecast(growth.forecast(now_ms, used, capacity));
                 let thresholds = control.core.state().settings().space_thresholds_percent();
                 let next = level.after(used, capacity, thresholds);
-                report_level(&events, control.core.node().as_str(), (level, next), (used, capacity));
+                report_level(events, control.core.node().as_str(), (level, next), (used, capacity));
                 level = next;
             }
         })

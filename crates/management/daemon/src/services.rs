@@ -28,9 +28,9 @@ use gemel_control::accounts::Accounts;
 use gemel_control::actor::{Actor, CallSource};
 use gemel_control::alerts::Alerts;
 use gemel_control::control::Control;
-use gemel_control::disk_health;
+
 use gemel_control::history::History;
-use gemel_control::pool_watch;
+
 use gemel_control::power::Power;
 use gemel_message::message;
 use gemel_node::config::Config;
@@ -120,7 +120,7 @@ impl Services {
             token_issuer,
             others.clone(),
             consoles,
-            history.clone(),
+            history,
         );
         let service = Arc::new(service);
         let calls = Arc::new(Calls::new(service.clone(), events.clone()));
@@ -148,17 +148,9 @@ impl Services {
             let _ = late.set(routes);
         }
         let mut background = vec![
-            spawn_local(history.run(control.clone())),
-            spawn_local(pool_watch::run(control.clone(), config.state_dir.clone(), events.clone())),
-            spawn_local(disk_health::run(control.clone(), events.clone(), config.pool.retire_failing_disks)),
-            spawn_local(service.clone().send_alerts()),
+            spawn_local(service.clone().run()),
             serve_locally(config, management, events.last_errors().clone(), stop),
-            spawn_local(service.clone().watch_differences()),
-            spawn_local(gemel_api::replication::run(service.clone(), config.replication.listen.clone())),
-            spawn_local(service.clone().follow_policies()),
-            spawn_local(service.clone().rebalance_after_outages()),
-            spawn_local(service.clone().copy_peer_events()),
-            spawn_local(service.watch_hosts()),
+            spawn_local(gemel_api::replication::run(service, config.replication.listen.clone())),
         ];
         background.extend(power.map(|power| spawn_local(power.run())));
         if !config.events.syslog.is_empty() {

@@ -27,7 +27,7 @@ pub struct Observations {
     pub report: Arc<EngineReport>,
     /// The other members. A single node has none.
     pub quorum: Option<Arc<QuorumStatus>>,
-    /// The epochs of the volumes that the other node serves without this one, by its own word.
+    /// The epochs of the volumes that the other node serves, by its own word, while this node's control state is behind.
     pub served_by_other: BTreeMap<VolumeId, u32>,
     pub uptime: Duration,
     pub is_stopping: bool,

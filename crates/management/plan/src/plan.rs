@@ -46,6 +46,17 @@ pub trait Planner {
     /// # Errors
     /// If the request is refused. The plan is then of no further use.
     fn plan(&self, plan: &mut Plan) -> Result<Self::Outcome, Refusal>;
+
+    /// Adds those of several requests, and asks the questions of all at once.
+    ///
+    /// # Errors
+    /// If one is refused.
+    fn plan_all(requests: &[Self], plan: &mut Plan) -> Result<Vec<Self::Outcome>, Refusal>
+    where
+        Self: Sized,
+    {
+        gemel_replication::all(requests.iter().map(|request| request.plan(plan)))
+    }
 }
 
 /// The changes of one call.

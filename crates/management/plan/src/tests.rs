@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::disks::PoolAction;
 use crate::questions::{Answers, Question};
+use crate::volumes::Together;
 use crate::{Caller, LocalNode, Plan, Planner, Refusal};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
@@ -405,7 +406,7 @@ fn a_relabelling_asks_no_node_for_its_report() {
     let mut site = Site::new();
     assert_eq!(site.call(&label("epr")), "changed");
     let plan = site.plan(&label("lab")).unwrap();
-    assert!(matches!(plan.commands()[0], Command::KeepLabels(_)));
+    assert!(matches!(plan.commands()[1], Command::KeepLabels(_)));
     assert!(!plan.needs_reports());
 }
 
@@ -413,19 +414,18 @@ fn a_relabelling_asks_no_node_for_its_report() {
 fn many_volumes_change_together_or_not_at_all() {
     let mut site = Site::new().with_snapshot("daily", None);
     assert_eq!(site.call(&clone("daily", "copy")), "changed");
-    let deleting = |names: &[&str]| ChangeVolumesRequest {
-        deletions: names.iter().map(|name| delete(name)).collect(),
-        settings: Vec::new(),
-    };
+    let deleting = |names: &[&str]| Together(names.iter().map(|name| delete(name)).collect());
     site.check([
         (deleting(&["copy", "db"]), "changed"),
         (deleting(&["db", "copy"]), "volume-has-clones"),
         (deleting(&["copy", "mail"]), "volume-served-by-other-node"),
-        (
-            ChangeVolumesRequest { settings: vec![set("db")], ..deleting(&["copy"]) },
-            "request-fields-conflict",
-        ),
     ]);
+    let allowing = |names: [&str; 2]| {
+        Together(
+            names.map(|name| AllowAccessRequest { volume: name.to_owned(), ..allow(INITIATOR, None) }).into(),
+        )
+    };
+    site.check([(allowing(["db", "mail"]), "changed"), (allowing(["db", "other"]), "volume-not-found")]);
 }
 
 #[test]

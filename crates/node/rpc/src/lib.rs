@@ -14,6 +14,7 @@ pub mod schema;
 pub mod size;
 pub mod text;
 pub mod time;
+pub mod together;
 mod unary;
 mod volume_search;
 pub mod warnings;

@@ -9,5 +9,6 @@ mod kernel;
 mod machines;
 mod test_program;
 
+pub use kernel::disks::set_failed;
 pub use machines::run_walk;
 pub use test_program::{Main, start_tests};

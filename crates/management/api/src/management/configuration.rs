@@ -19,13 +19,8 @@ impl Call for messages::GetConfigurationRequest {
 
 impl ManagementService {
     /// Compares this node with the other, until the task is cancelled.
-    pub async fn watch_differences(self: Arc<Self>) {
-        self.control
-            .runner()
-            .repeat(INTERVAL, async || {
-                self.refresh_differences().await;
-            })
-            .await;
+    pub(super) async fn watch_differences(&self, runner: &Runner<'_>) {
+        runner.repeat(INTERVAL, async || self.refresh_differences().await).await;
     }
 
     pub(super) async fn refresh_differences(&self) {

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
-use std::sync::Arc;
+
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
@@ -14,6 +14,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{Answer, Events, ManagementService};
 use gemel_cluster::name::NodeName;
+use gemel_jobs::Runner;
 use gemel_message::message;
 use gemel_node::event_log::EventLog;
 use gemel_node::peer_clients::forwarded;
@@ -199,10 +200,10 @@ fn is_after(event: &Event, (sequence, time_ms): (u64, u64)) -> bool {
 
 impl ManagementService {
     /// Copies the other node's events as they happen, until the task is cancelled.
-    pub async fn copy_peer_events(self: Arc<Self>) {
+    pub(super) async fn copy_peer_events(&self, runner: &Runner<'_>) {
         let Some(node) = self.names_of_others().next() else { return };
         let mut has_recovered = false;
-        self.control.runner().repeat(COPY_RETRY, async || {
+        runner.repeat(COPY_RETRY, async || {
             let copy = async {
                 has_recovered = has_recovered || self.recover_events_from(&node).await.is_ok();
                 self.copy_events_of(&node).await

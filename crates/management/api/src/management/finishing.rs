@@ -14,7 +14,7 @@ use gemel_plan::volumes::clones::Cloned;
 use gemel_plan::volumes::deletion::Deleted;
 use gemel_plan::volumes::mirroring::Remirrored;
 use gemel_plan::volumes::placement::{Forced, Move};
-use gemel_plan::volumes::{ChangedVolumes, Formatted, NewVolume, Purged};
+use gemel_plan::volumes::{Formatted, NewVolume, Purged};
 
 /// A response that the plan has made itself.
 impl<R: serde::Serialize + Send> Finish<R> for R {
@@ -31,6 +31,14 @@ impl Finish<messages::Volume> for VolumeId {
     async fn finish(self, service: &ManagementService) -> Result<messages::Volume, Status> {
         service.control.data_plane.catch_up().await.map_err(status)?;
         service.control.volumes.volume_by_id(self).await.map_err(status)
+    }
+
+    async fn finish_all(
+        ids: Vec<Self>,
+        service: &ManagementService,
+    ) -> Result<Vec<messages::Volume>, Status> {
+        service.control.data_plane.catch_up().await.map_err(status)?;
+        service.control.volumes.volumes_by_id(&ids).await.map_err(status)
     }
 }
 
@@ -111,6 +119,13 @@ impl Finish<messages::PurgeVolumeResponse> for Purged {
         service.control.volumes.free_purged().await.map_err(status)?;
         Ok(messages::PurgeVolumeResponse {})
     }
+
+    async fn finish_all(
+        all: Vec<Self>,
+        service: &ManagementService,
+    ) -> Result<Vec<messages::PurgeVolumeResponse>, Status> {
+        Ok(vec![Self.finish(service).await?; all.len()])
+    }
 }
 
 impl Finish<messages::Disk> for ChangedDisk {
@@ -165,13 +180,13 @@ impl Finish<messages::DeleteVolumeResponse> for Deleted {
     async fn finish(self, service: &ManagementService) -> Result<messages::DeleteVolumeResponse, Status> {
         service.control.volumes.free_purged().await.map(|()| self.0).map_err(status)
     }
-}
 
-impl Finish<messages::ChangeVolumesResponse> for ChangedVolumes {
-    async fn finish(self, service: &ManagementService) -> Result<messages::ChangeVolumesResponse, Status> {
+    async fn finish_all(
+        all: Vec<Self>,
+        service: &ManagementService,
+    ) -> Result<Vec<messages::DeleteVolumeResponse>, Status> {
         service.control.volumes.free_purged().await.map_err(status)?;
-        let volumes = service.control.volumes.volumes_by_id(&self.changed).await.map_err(status)?;
-        Ok(messages::ChangeVolumesResponse { deleted: self.deleted, volumes })
+        Ok(all.into_iter().map(|deleted| deleted.0).collect())
     }
 }
 

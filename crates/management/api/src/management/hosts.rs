@@ -129,8 +129,8 @@ impl Call for messages::AcknowledgeHostRequest {
 impl Call for messages::GetSessionsRequest {
     const ROLE: Role = Role::Viewer;
 
-    async fn run(service: &ManagementService, _: Request<Self>) -> Answer<Self::Response> {
-        answer(service.control.hosts.own_sessions().await)
+    async fn run(service: &ManagementService, request: Request<Self>) -> Answer<Self::Response> {
+        answer(service.control.hosts.own_sessions(request.get_ref().applied_index).await)
     }
 }
 
@@ -338,33 +338,18 @@ impl Call for messages::RemoveHostGroupRequest {
 
 impl ManagementService {
     /// Keeps this node's copy of both nodes' sessions current, until the task is cancelled.
-    pub async fn watch_hosts(self: Arc<Self>) {
-        let sessions = async {
-            self.control
-                .runner()
-                .repeat(WATCH_INTERVAL, async || {
-                    self.refresh_hosts().await;
-                })
-                .await;
-        };
+    pub(super) async fn watch_hosts(&self, runner: &Runner<'_>) {
+        let sessions = runner.repeat(WATCH_INTERVAL, async || self.refresh_hosts().await);
         // Apart, because it may wait for the quorum.
-        let keys = async {
-            self.control
-                .runner()
-                .repeat(WATCH_INTERVAL, async || {
-                    if let Err(refusal) = self.control.hosts.confirm_key_changes().await {
-                        tracing::debug!(%refusal, "changes of keys are not confirmed yet");
-                    }
-                })
-                .await;
-        };
+        let keys = runner.every(1.0, "confirm changes of keys", || self.control.hosts.confirm_key_changes());
         futures::future::join(sessions, keys).await;
     }
 
     pub(super) async fn refresh_hosts(&self) {
-        let theirs = self.ask_other(messages::GetSessionsRequest {});
+        let applied_index = self.control.core.state().applied_index();
+        let theirs = self.ask_other(messages::GetSessionsRequest { applied_index });
         // If the data plane hangs, the status says so, and the last known sessions stay.
-        let (_, theirs) = tokio::join!(self.control.hosts.own_sessions(), theirs);
+        let (_, theirs) = tokio::join!(self.control.hosts.own_sessions(u64::MAX), theirs);
         self.control.hosts.set_other_sessions(theirs);
     }
 }

@@ -27,6 +27,17 @@ pub(super) struct At(pub NodeName);
 pub(crate) trait Finish<R>: Send + Sized {
     fn finish(self, service: &ManagementService) -> impl Future<Output = Result<R, Status>> + Send;
 
+    /// The responses of several requests that were planned together.
+    fn finish_all(
+        outcomes: Vec<Self>,
+        service: &ManagementService,
+    ) -> impl Future<Output = Result<Vec<R>, Status>> + Send
+    where
+        R: Send,
+    {
+        futures::future::try_join_all(outcomes.into_iter().map(|outcome| outcome.finish(service)))
+    }
+
     /// The response to a request whose own `dry_run` field is set, unless that is a [`messages::Plan`].
     fn preview(self) -> Option<R> {
         None

@@ -125,7 +125,7 @@ impl Call for messages::AttachPolicyRequest {
 
 impl ManagementService {
     /// Carries out the policies for the volumes that this node serves, and scheduled rehearsals, until the task is cancelled.
-    pub async fn follow_policies(self: Arc<Self>) {
+    pub(super) async fn follow_policies(&self, runner: &Runner<'_>) {
         let schedules = async {
             let take_group = async |request, mark| {
                 let reach = async |node| self.forwarding_client(Some(node), false).await;
@@ -139,8 +139,7 @@ impl ManagementService {
         };
         // Apart from the schedules, which must not wait for a remote.
         let replications = async {
-            self.control
-                .runner()
+            runner
                 .repeat(TICK, async || {
                     let state = self.control.core.state();
                     let is_replicated =
@@ -164,7 +163,7 @@ impl ManagementService {
                 })
                 .await;
         };
-        let runner = self.control.runner();
+
         tokio::join!(schedules, replications, runner.every(2.0, "rehearse", || self.rehearse_due()));
     }
 }

@@ -31,13 +31,12 @@ impl Finish<messages::RebalanceVolumesResponse> for Moves {
 
 impl ManagementService {
     /// Rebalances after volumes were displaced, once the pair has been whole for a while. Runs until the task is cancelled.
-    pub async fn rebalance_after_outages(self: Arc<Self>) {
+    pub(super) async fn rebalance_after_outages(&self, runner: &Runner<'_>) {
         // Numbers of displacements. Those before this process started may not have been handled.
         let (mut handled, mut seen, mut whole_since) = (0, 0, Instant::now());
         // The volumes that could not move, because their hosts had not returned to the other node.
         let mut tied = BTreeSet::new();
-        self.control
-            .runner()
+        runner
             .repeat(TICK, async || {
                 let state = self.control.core.state();
                 let count = state.displacements();

@@ -202,8 +202,7 @@ impl Finish<messages::EndRehearsalResponse> for Withdrawn {
             let deletions = Vec::from_iter(
                 clones.iter().filter(|record| record.primary == *node).map(|record| purge(record)),
             );
-            let together =
-                messages::ChangeVolumesRequest { deletions: deletions.clone(), settings: Vec::new() };
+            let together = messages::ChangeVolumesRequest::join(&deletions);
             if !deletions.is_empty() && service.change_volumes(Request::new(together)).await.is_err() {
                 for request in deletions {
                     failure = failure.or(service.delete_volume(Request::new(request)).await.err());

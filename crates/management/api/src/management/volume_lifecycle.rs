@@ -39,8 +39,7 @@ fn delete_volume(
     request: Request<messages::DeleteVolumeRequest>,
 ) -> BoxFuture<'_, Answer<messages::DeleteVolumeResponse>> {
     Box::pin(async move {
-        let is_person = |actor: &Actor| matches!(actor.way, CallSource::CommandLine | CallSource::Console);
-        if request.get_ref().deferred && request.extensions().get().is_some_and(is_person) {
+        if request.get_ref().deferred && is_by_person(&request) {
             let at_once = messages::DeleteVolumeRequest { deferred: false, ..request.get_ref().clone() };
             match carry_out(service, super::planning::repeated(&request, at_once)).await {
                 Err(refusal) if error::code(&refusal) == "volume-has-clones" => {}
@@ -51,35 +50,9 @@ fn delete_volume(
     })
 }
 
-impl Call for messages::ChangeVolumesRequest {
-    const ROLE: Role = Role::Administrator;
-    const PLAN: Option<Carrier<Self>> = Some(carry_out);
-
-    fn audit(&self) -> Option<String> {
-        let deletions = self.deletions.iter().map(|request| (&request.name, request.audit()));
-        let acts = Vec::from_iter(
-            deletions.chain(self.settings.iter().map(|request| (&request.name, request.audit()))),
-        );
-        // Those that differ only in their volume are one command line.
-        let parts = Vec::from_iter(acts.iter().filter_map(|(name, act)| {
-            let mut words = act.as_ref()?.splitn(4, ' ');
-            Some((words.nth(1)?, name.as_str(), words.nth(1).unwrap_or_default()))
-        }));
-        let lines = parts.chunk_by(|one, other| (one.0, one.2) == (other.0, other.2)).map(|alike| {
-            let names = Vec::from_iter(alike.iter().map(|(_, name, _)| *name)).join(" ");
-            format!("volume {} {names} {}", alike[0].0, alike[0].2)
-        });
-        audited(Vec::from_iter(lines).join("; "))
-    }
-
-    async fn node(&self, service: &ManagementService) -> Result<Option<NodeName>, Status> {
-        let first = self
-            .deletions
-            .first()
-            .map(|request| &request.name)
-            .or(self.settings.first().map(|request| &request.name));
-        Ok(first.and_then(|name| service.control.core.primary_of(name)))
-    }
+pub(super) fn is_by_person<T>(request: &Request<T>) -> bool {
+    let way = request.extensions().get::<Actor>().map(|actor| actor.way);
+    matches!(way, Some(CallSource::CommandLine | CallSource::Console))
 }
 
 impl ManagementService {

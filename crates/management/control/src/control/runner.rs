@@ -58,6 +58,8 @@ impl Control {
                 retention.keep_schedules(&runner).boxed_local(),
                 retention.cuts.run(&runner, others.cloned()).boxed_local(),
                 self.volumes.expire_deleted_volumes(&runner).boxed_local(),
+                crate::pool_watch::run(&self).boxed_local(),
+                crate::disk_health::run(&self).boxed_local(),
                 runner.each_second(|missed| self.hosts.sample_load(missed)).boxed_local(),
             ];
             FuturesUnordered::from_iter(work).count().await;

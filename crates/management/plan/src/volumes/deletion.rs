@@ -25,12 +25,16 @@ impl Planner for DeleteVolumeRequest {
     type Outcome = Deleted;
 
     fn plan(&self, plan: &mut Plan) -> Result<Deleted, Refusal> {
-        Ok(Deleted(delete_all(plan, std::slice::from_ref(self))?.remove(0)))
+        Ok(Self::plan_all(std::slice::from_ref(self), plan)?.remove(0))
+    }
+
+    fn plan_all(requests: &[Self], plan: &mut Plan) -> Result<Vec<Deleted>, Refusal> {
+        Ok(delete_all(plan, requests)?.into_iter().map(Deleted).collect())
     }
 }
 
 /// Deletes volumes that this node serves, unless hosts or set-aside snapshots need them.
-pub(super) fn delete_all(
+fn delete_all(
     plan: &mut Plan,
     requests: &[DeleteVolumeRequest],
 ) -> Result<Vec<DeleteVolumeResponse>, Refusal> {

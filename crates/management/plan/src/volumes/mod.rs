@@ -20,7 +20,7 @@ use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_message::{Message, argument, message};
 use gemel_model::impact::{Effect, Purpose};
-use gemel_replication::all;
+
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::show_seconds;
@@ -35,10 +35,12 @@ pub struct NewVolume {
 /// The pool has to free a volume before the call is answered.
 pub struct Purged;
 
-pub struct ChangedVolumes {
-    pub deleted: Vec<messages::DeleteVolumeResponse>,
-    pub changed: Vec<VolumeId>,
-}
+/// The same request for several volumes.
+#[derive(Clone, Debug)]
+pub struct Together<C>(pub Vec<C>);
+
+/// The outcomes of [`Together`], in its order.
+pub struct Outcomes<C: Planner>(pub Vec<C::Outcome>);
 
 /// The call answers with the allocation of this volume.
 pub struct Formatted(pub VolumeName);
@@ -176,19 +178,13 @@ impl Planner for messages::PurgeVolumeRequest {
     }
 }
 
-impl Planner for messages::ChangeVolumesRequest {
-    const PURPOSE: Purpose = messages::SetVolumeRequest::PURPOSE;
-    type Outcome = ChangedVolumes;
+impl<C: Planner> Planner for Together<C> {
+    const PURPOSE: Purpose = C::PURPOSE;
+    const CHANGES_ACCESS: bool = C::CHANGES_ACCESS;
+    type Outcome = Outcomes<C>;
 
-    fn plan(&self, plan: &mut Plan) -> Result<ChangedVolumes, Refusal> {
-        if !self.deletions.is_empty() && !self.settings.is_empty() {
-            return Err(conflict("deletions", "settings"));
-        }
-        if !self.deletions.is_empty() {
-            plan.purpose = messages::DeleteVolumeRequest::PURPOSE;
-        }
-        let deleted = deletion::delete_all(plan, &self.deletions)?;
-        Ok(ChangedVolumes { deleted, changed: all(self.settings.iter().map(|request| request.plan(plan)))? })
+    fn plan(&self, plan: &mut Plan) -> Result<Outcomes<C>, Refusal> {
+        C::plan_all(&self.0, plan).map(Outcomes)
     }
 }
 

@@ -59,20 +59,12 @@ pub(super) fn change(
     record: &VolumeRecord,
     request: &SetVolumeRequest,
 ) -> Result<(), Refusal> {
-    let (before, name) = (plan.state(), record.name.as_str());
-    plan.warn(warnings::labels(&before, name, &request.labels));
-    plan.warn(warnings::window(&before, name, request.retention_seconds));
+    let name = record.name.as_str();
+    plan.warn(warnings::labels(&plan.state(), name, &request.labels));
+    plan.warn(warnings::window(&plan.state(), name, request.retention_seconds));
+    // A state that is held has to be copied for the next command.
+    let before = (!request.protocol.is_empty()).then(|| plan.state());
     for command in commands(plan, record, request)? {
-        if matches!(command, Command::DescribeVolume { .. }) {
-            let after = plan.state_after(&command)?;
-            if after
-                .volume_by_id(record.id)
-                .is_some_and(|after| after.shown_labels() != record.shown_labels())
-                && let Some(former) = after.former_labels_of(record, plan.facts.now_ms)
-            {
-                plan.apply(Command::KeepLabels(Box::new(former)))?;
-            }
-        }
         let event = describe(&record.name, &command);
         if plan.apply(command)?
             && let Some((kind, message)) = event
@@ -80,7 +72,13 @@ pub(super) fn change(
             plan.log(kind, message).with("volume", name);
         }
     }
-    check_duplicates(&before, &plan.state())
+    let former = plan.state().former_labels_of(record, plan.facts.now_ms);
+    if let Some(former) = former
+        && plan.volume(name)?.shown_labels() != record.shown_labels()
+    {
+        plan.apply(Command::KeepLabels(Box::new(former)))?;
+    }
+    before.map_or(Ok(()), |before| check_duplicates(&before, &plan.state()))
 }
 
 /// Sets those of a volume that the plan creates.

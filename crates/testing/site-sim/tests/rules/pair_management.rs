@@ -147,3 +147,51 @@ fn many_volumes_are_planned_and_changed_together() {
     pair.list("a", &["volume", "delete", "label:app=new"]);
     wait_until("they are deleted", || with("app=new").is_empty());
 }
+
+#[test]
+fn a_node_whose_raft_log_has_stopped_does_not_call_a_served_volume_offline() {
+    let pair = Pair::start();
+    pair.list("b", &["volume", "move", "demo", "--to", "a"]);
+    let files = std::fs::read_dir(pair.dir.join("a/state/quorum")).unwrap();
+    gemel_site_sim::set_failed(&Vec::from_iter(files.map(|file| file.unwrap().path().display().to_string())));
+    pair.gemel("b", &["node", "room", "w", "cellar"]);
+    wait_until("b serves", || pair.ask("b", &["volume", "show", "demo"])["primary"] == "b");
+    // Long enough for b to resync a, which changes the epoch again.
+    for _ in 0..30 {
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        let status: Value = serde_json::from_slice(&pair.gemel("a", &["status"]).stdout).unwrap();
+        assert_ne!(status["volumes"][0]["state"].as_str().unwrap(), "offline", "{status}");
+    }
+    pair.demo.interrupt();
+}
+
+#[test]
+fn a_command_for_many_volumes_is_one_call_and_goes_on_beside_a_refusal() {
+    let pair = Pair::start();
+    let names = Vec::from_iter((10..30).map(|number| format!("v{number}")));
+    create(&pair, &Vec::from_iter(names.iter().map(String::as_str)), "app=many");
+    let audited = |act: &str| {
+        let events = pair.list("a", &["event", "list", "--kind", "audit"]);
+        column(&events, "message").iter().filter(|message| message.contains(act)).count()
+    };
+    let host = "iqn.2026-01.org:host";
+    for (line, act) in [
+        (format!("access allow label:app=many {host}"), "access allow v"),
+        ("snapshot window label:app=many 1h".to_owned(), "snapshot window v"),
+        ("snapshot schedule label:app=many --every 1h --keep 2".to_owned(), "snapshot schedule v"),
+        ("volume home label:app=many b".to_owned(), "volume home v"),
+    ] {
+        assert_eq!(pair.list("a", &crate::words(&line)).len(), 20, "{line}");
+        wait_until("each node's volumes are one call", || audited(act) == 2);
+    }
+    pair.list("a", &["access", "deny", "v17", host]);
+    let refusal = pair.refusal("a", &["access", "deny", "label:app=many", host]);
+    assert!(refusal.contains("v17:") && refusal.contains("refused for 1 of 20 volumes"), "{refusal}");
+    assert!(pair.list("a", &["access", "list"]).iter().all(|entry| entry["initiator"] != host));
+    for line in ["volume delete", "volume undelete", "volume delete", "volume purge"] {
+        assert_eq!(pair.list("a", &crate::words(&format!("{line} label:app=many"))).len(), 20, "{line}");
+    }
+    wait_until("they are purged in one call", || audited("volume purge v") == 1);
+    assert_eq!(pair.list("a", &["volume", "list", "--deleted"]), Vec::<Value>::new());
+    pair.demo.interrupt();
+}

@@ -17,7 +17,7 @@ const WITHOUT_GENERATOR: &[(&str, &str)] = &[
     ),
     (
         "ChangeVolumes",
-        "the command line makes it only for more than eight volumes; it joins the plans of SetVolume and DeleteVolume",
+        "the command line makes it only for more than eight volumes; it joins the plans of other calls",
     ),
     ("FormPair", "it is part of the installation, in walks `with single-first`"),
     ("StopVolumes", "only a node calls it, for ShutdownCluster"),

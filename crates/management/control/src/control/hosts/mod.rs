@@ -76,8 +76,8 @@ impl Hosts {
         }
     }
 
-    /// This node's sessions, fresh from the data plane.
-    pub async fn own_sessions(&self) -> Result<GetSessionsResponse, Refusal> {
+    /// This node's sessions, fresh from the data plane, for a node whose control state has this index.
+    pub async fn own_sessions(&self, applied_index: u64) -> Result<GetSessionsResponse, Refusal> {
         let report = self.session_report().await?;
         let outdated = report.sessions.iter().filter(|session| session.credentials != Validity::Current);
         // Sorted, so that the worst of an initiator's sessions counts.
@@ -107,14 +107,15 @@ impl Hosts {
         known.redirected.extend(redirected.into_iter().map(|attachment| (attachment, Instant::now())));
         let login = |(initiator, volume): Attachment| HostPath { initiator, volume, ..HostPath::default() };
         let state = self.core.state();
-        let alone = mirrored(&state).filter(|record| record.in_sync.iter().eq([&self.core.node]));
-        let served_alone = alone
+        let is_ahead = state.applied_index() > applied_index;
+        let served = mirrored(&state).filter(|record| is_ahead && record.primary == self.core.node);
+        let served = served
             .map(|record| messages::ServedEpoch { volume_id: record.id.0, epoch: record.epoch })
             .collect();
         Ok(GetSessionsResponse {
             paths,
             redirected: known.redirected.keys().cloned().map(login).collect(),
-            served_alone,
+            served,
         })
     }
 
@@ -136,7 +137,7 @@ impl Hosts {
         );
         let counts = reach.count(other.iter().flat_map(|other| &other.paths));
         *self.other_counts.lock() = counts;
-        let served = other.iter().flat_map(|other| &other.served_alone);
+        let served = other.iter().flat_map(|other| &other.served);
         *self.served_by_other.lock() =
             served.map(|served| (VolumeId(served.volume_id), served.epoch)).collect();
         let several = state.hosts().filter(|(_, initiators)| initiators.len() > 1);
@@ -410,7 +411,7 @@ mod tests {
         let (mirrored, start) = (BTreeSet::from(["data".to_owned(), "logs".to_owned()]), Instant::now());
         let other = |redirected| {
             Some(GetSessionsResponse {
-                served_alone: Vec::new(),
+                served: Vec::new(),
                 paths: vec![path("both", "data", "b"), path("both", "logs", "b")],
                 redirected,
             })

@@ -98,10 +98,8 @@ impl Volumes {
     /// The same for several.
     pub async fn volumes_by_id(&self, ids: &[VolumeId]) -> Result<Vec<messages::Volume>, Refusal> {
         let (report, state) = (self.data_plane.report().await?, self.core.state());
-        Ok(ids
-            .iter()
-            .filter_map(|id| Some(self.volume_message(&state, state.volume_by_id(*id)?, &report)))
-            .collect())
+        let record = |id: &VolumeId| state.volume_by_id(*id).ok_or(Rejection::NoSuchVolumeId(*id));
+        ids.iter().map(|id| Ok(self.volume_message(&state, record(id)?, &report))).collect()
     }
 
     /// One volume, for read-only callers. Does not wait for a hung data plane.
