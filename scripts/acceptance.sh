@@ -41,6 +41,35 @@ was_not_interrupted() {
     host '! dmesg | grep -E "EXT4-fs (error|warning)|Buffer I/O error"' || fail "the host has seen errors"
 }
 
+# Stops the database, and rolls its volumes back to a point that has the commits in the file `restored`.
+roll_back() { # roll_back ARGUMENT...
+    stop_clients
+    must host 'systemctl stop "postgresql@*" && umount /srv/data /srv/wal'
+    must gemel snapshot rollback "$@" --force
+    must host systemctl restart postgresql
+    mv "$place/restored" "$place/commits"
+    start_clients
+    recovers
+    is_consistent
+}
+
+# Starts the database from the volumes `data` and `wal` of the third site, which have the commits in the file.
+start_at_third_site() { # start_at_third_site FILE
+    for volume in data wal; do must on dr gemel access allow $volume host:db1 --lun auto; done
+    boot_host
+    until_true "the host does not boot" host true
+    must host "gemel initiator connect --protocol $protocol 192.0.2.5"
+    write_fstab dr
+    must host 'systemctl stop srv-data.mount srv-wal.mount; systemctl restart postgresql'
+    cp "$1" "$place/commits"
+    start_clients
+    commits_go_on
+    has_commits "$place/commits"
+    is_consistent
+}
+
+minute_snapshots() { gemel --json snapshot list data | grep '"every_seconds":60,' | field name; }
+
 # Keeps the host from logging in to a node, or allows it again.
 block_host() { # block_host NODE add|delete
     must nsenter -t "$(cat "$place/$1.pid")" -n ip route "$2" blackhole 192.0.2.6
@@ -136,40 +165,54 @@ recovers
 until_true "the attached volume is not mounted" host 'findmnt --fstab -n -o TARGET | xargs -n 1 mountpoint'
 is_consistent
 
-stage "a dropped table comes back"
-cp "$place/commits" "$place/before-drop"
+stage "a dropped table comes back from the window"
+cp "$place/commits" "$place/restored"
 # The time below is rounded down, and the last recovery point before it may be a second older.
 sleep 3
-second_before=$(date -u -d '1 second ago' +%FT%T)
+second_before=$(date -u -d '1 second ago' +%FT%TZ)
 must sql 'DROP TABLE ledger'
-stop_clients
-must host 'systemctl stop "postgresql@*" && umount /srv/data /srv/wal'
-must gemel snapshot rollback --label app=epr --at "$second_before" --confirm app=epr --force
-must host systemctl restart postgresql
-mv "$place/before-drop" "$place/commits"
-start_clients
-recovers
-is_consistent
+roll_back --label app=epr --at "$second_before" --confirm app=epr
 
-stage "the database starts from the third site"
+stage "a dropped table comes back from a group snapshot"
+cp "$place/commits" "$place/restored"
+must gemel snapshot create label:app=epr@by-hand
+must sql 'DROP TABLE ledger'
+roll_back data wal@by-hand --confirm data,wal
+
+stage "a dropped table comes back from a policy's snapshot"
+cp "$place/commits" "$place/restored"
+must gemel policy set gold --every 1min --keep 5
+until_true "the policy takes no snapshot" eval 'minute_snapshots | grep .'
+snapshot=$(minute_snapshots | head -n 1)
+must gemel policy set gold --every 1min --off
+must sql 'DROP TABLE ledger'
+roll_back data "wal@$snapshot" --confirm data,wal
+
+stage "the database starts from an earlier point of the third site, in a rehearsal"
+cp "$place/commits" "$place/earlier"
+must gemel replication run data --wait
+sleep 2
+earlier=$(date -u +%FT%TZ)
+sleep 1
+must sql 'CREATE TABLE later ()'
+commits_go_on
 cp "$place/commits" "$place/replicated"
 must gemel replication run data --wait
 power_off a b w
 power_off_host
 stop_clients
-mv "$place/replicated" "$place/commits"
-boot_host
-must on dr gemel replication promote --label app=epr --confirm app=epr
 must on dr gemel host add db1 "$initiator"
-for volume in data wal; do must on dr gemel access allow $volume host:db1 --lun auto; done
-until_true "the host does not boot" host true
-must host "gemel initiator connect --protocol $protocol 192.0.2.5"
-write_fstab dr
-must host 'systemctl stop srv-data.mount srv-wal.mount; systemctl restart postgresql'
-start_clients
-commits_go_on
-has_commits "$place/commits"
-is_consistent
+must on dr gemel replication rehearse --label app=epr --at "$earlier"
+start_at_third_site "$place/earlier"
+[ "$(sql "SELECT to_regclass('later') IS NULL")" = t ] || fail "the rehearsal has a later point"
+stop_clients
+power_off_host
+
+stage "the database starts from the third site's last point"
+must on dr gemel replication promote --label app=epr --confirm app=epr
+must on dr gemel replication rehearse --label app=epr --end --force
+start_at_third_site "$place/replicated"
+must sql 'SELECT FROM later'
 
 stage "the database switches back"
 # The host still looks for its outdated disks, and the switch would wait for it to log out of them.

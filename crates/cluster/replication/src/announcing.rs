@@ -190,7 +190,7 @@ impl<S: Site> Replicator<S> {
         own.current.get().1
     }
 
-    fn announcement(&self, state: &ControlState, remote: &RemoteName) -> Announcement {
+    pub(super) fn announcement(&self, state: &ControlState, remote: &RemoteName) -> Announcement {
         Announcement::of(state, &self.site.policy_groups(state), remote)
     }
 

@@ -46,7 +46,7 @@ pub enum Inquiry {
     /// Refuses if hosts or an import use one of these volumes.
     CheckUnused(BTreeSet<VolumeId>),
     PointTimes(VolumeId),
-    Offer(VolumeId, RemoteName, Offer),
+    Offer(VolumeId, RemoteName, Box<Offer>),
     DiscardCopy(VolumeId),
 }
 
@@ -87,7 +87,7 @@ impl dyn Draft + '_ {
     }
 
     pub(crate) fn offer(&self, record: &VolumeRecord, own: &Replication, intent: Intent) -> Inquiry {
-        Inquiry::Offer(record.id, own.remote.clone(), offer_of(&self.state(), record, own, intent))
+        Inquiry::Offer(record.id, own.remote.clone(), Box::new(offer_of(&self.state(), record, own, intent)))
     }
 }
 
@@ -152,7 +152,7 @@ impl<S: Site> Replicator<S> {
                 // A remote pair may have to move the incoming copy that a reversal creates.
                 let deadline = self.after(if offer.intent == Intent::Reverse { REVERSAL_SECONDS } else { 0 });
                 let answer = loop {
-                    match self.send_offer(volume, &remote, offer.clone()).await {
+                    match self.send_offer(volume, &remote, (*offer).clone()).await {
                         Err(failure)
                             if failure.kind == FailureKind::Elsewhere && self.runtime.now() < deadline =>
                         {

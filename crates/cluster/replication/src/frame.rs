@@ -23,6 +23,7 @@ use super::{BLOCK_BYTES, Failure, FailureKind};
 use gemel_base::codec::{Reader, Writer};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::ClusterUuid;
+use gemel_cluster::state::catalog::Entry;
 use gemel_cluster::state::volume::SectorSize;
 use gemel_message::message;
 
@@ -197,6 +198,9 @@ pub struct Point {
     pub size_bytes: u64,
     /// The ids of the older snapshots that could be the base.
     pub bases: Vec<u64>,
+    /// The volume's part of the cut's manifest. 1.1.0 sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entry: Option<Box<Entry>>,
 }
 
 impl Frame {

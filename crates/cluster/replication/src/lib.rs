@@ -26,6 +26,7 @@ mod grouping;
 mod incoming;
 mod leftovers;
 mod link;
+mod manifest;
 pub mod mutant;
 mod names;
 pub mod pairing;

@@ -24,7 +24,9 @@ impl<S: Site> Replicator<S> {
         let volume = self.site.volume(id)?;
         let history = self.site.state(|state| state.role_history(id));
         Box::pin(self.show_unrecorded_cut(id)).await?;
+        let ranges = self.site.state(|state| super::manifest::ranges(state, id));
         let snapshots = volume.snapshots().await?;
+        self.expire_manifests(id, ranges, &snapshots).await?;
         if history.unsent.is_some_and(|(name, _)| snapshots.iter().all(|(_, snapshot)| snapshot.name != name))
         {
             self.site.apply_batch(vec![ThirdSiteCommand::Unsent(id, None).into()]).await?;
@@ -405,7 +407,8 @@ mod tests {
     fn the_points_of_a_cut_have_one_name_although_the_source_is_ahead() {
         let (members, bases) = Default::default();
         let unix_ms = START_MS + HOUR_MS;
-        let point = Point { snapshot: 1, cut: 2, volumes: 2, members, unix_ms, size_bytes: 0, bases };
+        let point =
+            Point { snapshot: 1, cut: 2, volumes: 2, members, unix_ms, size_bytes: 0, bases, entry: None };
         let [first, second] = [START_MS, START_MS + 9000].map(|now_ms| received_record(&point, &[], now_ms));
         assert_eq!(first.name, second.name);
         assert_eq!(as_received(&(Version::default(), first)).unwrap().unix_ms, START_MS);

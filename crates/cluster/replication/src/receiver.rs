@@ -4,6 +4,7 @@
 //! recovery point exists only if it was verified. A session ends only after all of its writes have ended.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -16,6 +17,7 @@ use super::admission::{is_accepted, refused};
 use super::frame::{self, Control, Frame, Intent, MAX_DATA_BLOCKS, MAX_RUNS, Offer, Point};
 use super::incoming::is_taking_copy;
 use super::link::{Incoming, Outgoing, within};
+use super::manifest;
 use super::mutant::{self, Mutant};
 use super::pairing::paired;
 use super::points::{self, is_base};
@@ -28,7 +30,10 @@ use super::{
 };
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::RemoteName;
+use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::catalog::CatalogCommand;
+use gemel_cluster::state::manifest::{Manifest, Member};
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_cluster::state::replication::{ReceivedPoint, ReplicaState, Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
@@ -391,7 +396,8 @@ impl<S: Site> Session<'_, S> {
         let unix_ms = self.point.unix_ms.min(self.replicator.now_ms());
         let point = ReceivedPoint { name: snapshot.name.clone(), version: *version, cut, unix_ms };
         let retired = self.replicator.runtime.random();
-        let publish = |group: &mut Group| {
+        let publish = |state: &ControlState, group: &mut Group| {
+            self.check(state)?;
             let (own, mut abandoned) = (replica_in(group, self.record.id)?, None);
             (own.progress, own.is_suspect) = (None, false);
             if own.shown.as_ref().is_none_or(|shown| shown.cut.is_none() || shown.version < point.version) {
@@ -400,11 +406,21 @@ impl<S: Site> Session<'_, S> {
                 let is_abandoned =
                     |old: &ReceivedPoint| old.version < point.version && Some(old.version) > shown;
                 abandoned = own.received.replace(point.clone()).filter(is_abandoned);
+                own.entry = manifest::received_entry(state, self.record.id, self.point)?;
             }
-            show_if_complete(group, self.point, retired);
-            Ok(abandoned)
+            let manifest = show_if_complete(group, self.point, retired).map(|disks| Manifest {
+                remote: self.remote.clone(),
+                since_unix_ms: snapshot.taken_unix_ms,
+                until_unix_ms: None,
+                disks,
+            });
+            Ok((
+                abandoned,
+                Vec::from_iter(manifest.map(|manifest| CatalogCommand::Manifest(manifest).into())),
+            ))
         };
-        self.replicator.drop_abandoned(&self.volume, self.modify(publish).await?).await
+        let abandoned = self.replicator.modify_group_with(self.record.id, publish).await?;
+        self.replicator.drop_abandoned(&self.volume, abandoned).await
     }
 
     async fn save_progress(&self, through: u64) -> Result<(), Failure> {
@@ -438,7 +454,8 @@ impl<S: Site> Session<'_, S> {
 }
 
 /// Shows a cut once all of its volumes have arrived. Replicas that the source has left out move to the group `retired`.
-fn show_if_complete(group: &mut Group, point: &Point, retired: u64) {
+/// Returns the disks of its manifest, if each has come with its entry.
+fn show_if_complete(group: &mut Group, point: &Point, retired: u64) -> Option<BTreeMap<ClusterUuid, Member>> {
     let is_of_cut = |received: &Option<ReceivedPoint>| {
         received.as_ref().is_some_and(|arrived| arrived.cut == Some(point.cut))
     };
@@ -451,17 +468,22 @@ fn show_if_complete(group: &mut Group, point: &Point, retired: u64) {
         .filter_map(|replication| replication.id)
         .collect();
     let is_complete = arrived.len() >= point.volumes && point.members.iter().all(|id| arrived.contains(id));
-    for own in group.values_mut().filter(|_| is_complete || mutant::is(Mutant::GroupNotAwaited)) {
+    let mut disks = BTreeMap::new();
+    for (volume, own) in group.iter_mut().filter(|_| is_complete || mutant::is(Mutant::GroupNotAwaited)) {
         let is_listed = point.members.is_empty() || own.id.is_some_and(|id| point.members.contains(&id));
         let is_member = is_listed && has_cut(own);
         let ReplicationRole::Replica(replica) = &mut own.role else { continue };
         if is_of_cut(&replica.received) {
             replica.shown = replica.received.take();
+            if let (Some(id), Some(shown), Some(entry)) = (own.id, &replica.shown, replica.entry.take()) {
+                disks.insert(id, manifest::member(*volume, shown, *entry));
+            }
         }
         if !is_member {
             own.group = retired;
         }
     }
+    (disks.len() == arrived.len() && !disks.is_empty()).then_some(disks)
 }
 
 pub(super) fn replica_in(group: &mut Group, volume: VolumeId) -> Result<&mut ReplicaState, Failure> {

@@ -53,12 +53,16 @@ impl<S: Site> Replicator<S> {
         volume: VolumeId,
         mut change: impl FnMut(&ControlState, &mut Group) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        self.swap(
-            Some(volume),
-            |state| Ok(group_of(state, volume)?.into_keys().collect()),
-            |state, group| Ok((change(state, group)?, Vec::new())),
-        )
-        .await
+        self.modify_group_with(volume, |state, group| Ok((change(state, group)?, Vec::new()))).await
+    }
+
+    /// Like [`Self::modify`], together with the commands that `change` returns.
+    pub(super) async fn modify_group_with<T>(
+        &self,
+        volume: VolumeId,
+        change: impl FnMut(&ControlState, &mut Group) -> Result<(T, Vec<Command>), Failure>,
+    ) -> Result<T, Failure> {
+        self.swap(Some(volume), |state| Ok(group_of(state, volume)?.into_keys().collect()), change).await
     }
 
     /// Like [`Self::modify`], for the volumes that take part in cuts.

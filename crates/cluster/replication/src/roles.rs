@@ -1,12 +1,12 @@
-//! What administrators do: start, change and stop a replication, and reverse its direction.
+//! What administrators do: start, change and stop a replication.
 //!
-//! Except for [`accept`] and [`remove`], each act applies to the volume's whole group. Any node can plan it; the primaries do the
+//! Except for [`remove`], each act applies to the volume's whole group. Any node can plan it; the primaries do the
 //! rest.
 
 use std::collections::BTreeMap;
 
-use super::admission::{is_accepted, refused};
-use super::frame::{Intent, MAX_GROUP_VOLUMES};
+use super::admission::refused;
+use super::frame::MAX_GROUP_VOLUMES;
 use super::grouping::group_number;
 use super::incoming::{awaited_copy, copy_of, is_taking_copy, origin_of};
 use super::pairing::inherit_limits;
@@ -160,87 +160,6 @@ pub fn remove(draft: &mut dyn Draft, volume: &VolumeName) -> Result<VolumeId, Fa
     })
 }
 
-/// Makes promoted volumes the source, and sends them to the remote. `to` replaces a remote that is gone. Other members
-/// of the group that the remote no longer replicates are left out. Returns the volumes.
-///
-/// # Errors
-/// If the remote refuses. If it became unreachable, it may expect some of the volumes already; repeat the act.
-pub fn reverse(
-    draft: &mut dyn Draft,
-    volume: &VolumeName,
-    to: Option<&RemoteName>,
-) -> Result<Vec<VolumeId>, Failure> {
-    let state = draft.state();
-    let id = find(&state, volume)?.0.id;
-    let mut promoted = group_of(&state, id)?;
-    let members = Vec::from_iter(promoted.keys().copied());
-    if members.iter().any(|member| is_promoting(&state, *member)) {
-        return Err(FailureKind::Stale.because(message!("replica-promoting", volume)));
-    }
-    promoted.retain(|_, replication| replication.role == ReplicationRole::Promoted);
-    if !promoted.contains_key(&id) {
-        return Err(refused(message!("replication-not-promoted", volume)));
-    }
-    let offered = all(promoted.iter().map(|(member, known)| {
-        let record = record_in(&state, *member)?.0;
-        let mut own = Replication { remote: to.unwrap_or(&known.remote).clone(), ..known.clone() };
-        own.id.get_or_insert_with(|| state.volume_uuid(record));
-        match draft.inquire(draft.offer(record, &own, Intent::CheckReverse)) {
-            Ok(_) => Ok(Some((record, own))),
-            Err(failure) if *member == id || failure.kind.is_transient() => Err(failure),
-            Err(failure) if failure.kind == FailureKind::Retired => Ok(None),
-            Err(reason) => {
-                Err(reason.kind.because(message!("replication-member-refused", volume = record.name, reason)))
-            }
-        }
-    }))?;
-    let sent = Vec::from_iter(offered.into_iter().flatten());
-    all(sent.iter().map(|(record, own)| inherit_limits(draft, record, &own.remote)))?;
-    sent.iter().try_for_each(|(record, own)| draft.prepare(draft.offer(record, own, Intent::Reverse)))?;
-    let (now_ms, retired) = (draft.now_ms(), draft.random("retired", id));
-    draft.modify(members, |_, records| {
-        records
-            .iter_mut()
-            .filter(|(id, _)| promoted.contains_key(id))
-            .for_each(|(_, left)| left.group = retired);
-        for (record, own) in &sent {
-            let mut source = as_source(own, now_ms);
-            request(&mut source, false);
-            records.insert(record.id, source);
-        }
-        Ok((sent.iter().map(|(record, _)| record.id).collect(), Vec::new()))
-    })
-}
-
-/// Makes an existing volume the replica of its counterpart at the remote, or of whichever volume the remote offers
-/// under its name. Its contents are kept in a snapshot, and only what differs from them is sent.
-///
-/// # Errors
-/// If hosts use the volume.
-pub fn accept(draft: &mut dyn Draft, volume: &VolumeName, remote: &RemoteName) -> Result<(), Failure> {
-    let state = draft.state();
-    let (record, known) = find_ordinary(&state, volume)?;
-    if is_promoting(&state, record.id) {
-        return Err(FailureKind::Stale.because(message!("replica-promoting", volume)));
-    }
-    let mut own = new_record(draft, record, remote);
-    if let Some(known) = known {
-        (own.id, own.remote_volume) = (known.id, known.remote_volume.clone());
-    }
-    if let Some(known) = known.filter(|known| known.is_read_only()) {
-        // Without an identity, it is open to a new source.
-        own.id = known.id.filter(|_| is_accepted(known));
-        (own.role, own.every_seconds, own.objective_seconds) =
-            (known.role.clone(), known.every_seconds, known.objective_seconds);
-    } else {
-        draft.check_unused([record.id].into())?;
-        make_replica(&mut own, draft.now_ms());
-    }
-    inherit_limits(draft, record, remote)?;
-    let swap = [(record.id, (known.map(|known| known.revision), Some(own)))];
-    draft.apply(vec![Command::Replicate(ReplicationCommand::Swap(swap.into()))])
-}
-
 /// The group of a source.
 fn sources(state: &ControlState, volume: &VolumeName) -> Result<Vec<VolumeId>, Failure> {
     let (record, own) = record_in(state, find(state, volume)?.0.id)?;
@@ -260,7 +179,7 @@ pub(super) fn find_ordinary<'a>(
     }
 }
 
-fn find<'a>(
+pub(super) fn find<'a>(
     state: &'a ControlState,
     volume: &VolumeName,
 ) -> Result<(&'a VolumeRecord, Option<&'a Replication>), Failure> {

@@ -14,6 +14,7 @@ use futures::future::LocalBoxFuture;
 
 use super::admission::refused;
 use super::incoming::{copy_of, is_taking_copy, origin_of};
+use super::manifest;
 use super::points::cut_name;
 use super::records::{Group, cut_group, superseded};
 use super::switch::Switches;
@@ -330,7 +331,7 @@ impl<S: Site> Replicator<S> {
             Err(failure) if failure.kind == FailureKind::Full => {}
             checked => checked?,
         }
-        // No recovery point arrives before the names and labels that it needs.
+        // The remote learns of a new machine before its data.
         self.announce(&own.remote).await?;
         let members = |state: &ControlState| {
             let group = cut_group(state, record.id)?;
@@ -345,7 +346,8 @@ impl<S: Site> Replicator<S> {
         // A request that arrives from now on is not served by this cut.
         let (sizes, before) = self.site.state(members)?;
         let (id, unix_ms) = (self.runtime.random() as u32, self.now_ms());
-        let cut = Cut { id, unix_ms, size_bytes: 0, requests: 0, verifies: false };
+        let (digest, entries) = self.site.state(|state| self.manifest(state, &own.remote, &before));
+        let cut = Cut { id, unix_ms, size_bytes: 0, requests: 0, verifies: false, digest };
         self.site.snapshot_group(&before.keys().copied().collect::<Vec<_>>(), &cut_name(cut)).await?;
         self.modify_cut(record.id, |state, group| {
             if members(state)?.0 != sizes {
@@ -355,8 +357,9 @@ impl<S: Site> Replicator<S> {
                 let SourceState { requests, verifies, .. } = *before[&id].source().ok_or_else(superseded)?;
                 let source =
                     sources(group).find(|(member, source)| *member == id && source.pending.is_none());
-                source.ok_or_else(superseded)?.1.pending =
-                    Some(Cut { size_bytes, requests, verifies, ..cut });
+                let source = source.ok_or_else(superseded)?.1;
+                source.pending = Some(Cut { size_bytes, requests, verifies, ..cut });
+                source.entry = entries.get(&id).cloned().map(Box::new);
             }
             Ok(())
         })
@@ -459,15 +462,19 @@ impl<S: Site> Node for Replicator<S> {
 /// A remote, and the number of a group that replicates to it.
 type GroupKey<'s> = (&'s RemoteName, u64);
 
-/// The groups in which any volume needs a cut or has one pending. A volume that has just joined the cuts may be the only one.
+/// The groups in which any volume needs a cut or has one pending. A volume that has just joined the cuts may be the only one. A group
+/// needs one as soon as its last manifest is outdated, or a promotion would bring back a deleted disk or a former name.
 fn wanted_groups(state: &ControlState, now_ms: u64) -> BTreeSet<GroupKey<'_>> {
-    // A promotion of these cuts would bring a deleted disk back.
-    let gone = state.all_replications().filter(|(record, _)| record.is_deleted() || record.is_retired());
-    let outdated = BTreeSet::from_iter(gone.filter_map(|(_, own)| Some(own.source()?.last?.id)));
+    let mut digests = BTreeMap::<_, u64>::new();
+    for (record, own) in
+        state.replications().filter(|(record, own)| own.source().is_some() && state.joins_cuts(record))
+    {
+        *digests.entry((&own.remote, own.group)).or_default() ^= manifest::digest(state, record);
+    }
     let is_wanted = |record: &VolumeRecord, replication: &Replication| {
         let is_due = |last: Cut| {
             !state.is_closed_by_switch(record.id)
-                && (outdated.contains(&last.id)
+                && (digests.get(&(&replication.remote, replication.group)) != Some(&last.digest)
                     || !(last.unix_ms..last.unix_ms + replication.every_seconds * 1000).contains(&now_ms))
         };
         replication.source().is_some_and(|source| {
@@ -529,7 +536,7 @@ fn settle(group: &mut Group) {
         return;
     }
     for (_, source) in sources(group) {
-        source.is_sent = false;
+        (source.is_sent, source.entry) = (false, None);
         if let Some(cut) = source.pending.take().filter(|_| is_whole) {
             source.last = Some(cut);
             if cut.requests == source.requests {

@@ -58,7 +58,8 @@ impl<S: Site> Replicator<S> {
         let bases = snapshots.iter().rev().take(MAX_BASES).map(|(_, snapshot)| snapshot.id).collect();
         let (volumes, members) = (group.len(), group.values().filter_map(|member| member.id).collect());
         let Cut { unix_ms, size_bytes, .. } = cut;
-        let point = Point { snapshot, cut: cut.id, volumes, members, unix_ms, size_bytes, bases };
+        let entry = own.source().and_then(|source| source.entry.clone());
+        let point = Point { snapshot, cut: cut.id, volumes, members, unix_ms, size_bytes, bases, entry };
         let (link, answer) = self.offer(record, own, Intent::Transfer(point)).await?;
         let Control::Start { base, from, accepts_hash } = answer else { return Ok(true) };
         if !accepts_hash {

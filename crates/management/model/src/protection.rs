@@ -83,10 +83,9 @@ pub fn rotations<'a>(
     state: &'a ControlState,
     record: &'a VolumeRecord,
 ) -> impl Iterator<Item = (u64, SnapshotSchedule)> {
-    let of_policies = state.policies_of(record).flat_map(|(name, policy)| {
-        policy.rules.schedules.iter().map(move |schedule| (schedule.mark(name), schedule.rotation()))
-    });
-    record.snapshot_schedules.iter().map(|schedule| (schedule.every_seconds, schedule)).chain(of_policies)
+    state.schedules_of(record).map(|(policy, schedule)| {
+        (policy.map_or(schedule.interval.every_seconds, |name| schedule.mark(name)), schedule.rotation())
+    })
 }
 
 /// How a volume is protected.
@@ -102,23 +101,15 @@ type Frequency = (u64, u8, u8);
 
 impl<'a> Level<'a> {
     pub(crate) fn of(state: &'a ControlState, record: &'a VolumeRecord, is_remote_up: bool) -> Self {
-        let own = record
-            .snapshot_schedules
-            .iter()
-            .map(|schedule| ((None, (schedule.every_seconds, 0, 0)), schedule));
-        let of_policies = state.policies_of(record).flat_map(|(name, policy)| {
-            policy
-                .rules
-                .schedules
-                .iter()
-                .map(move |schedule| ((Some(name), schedule.frequency()), schedule.interval))
-        });
         let is_running = |replication: &&Replication| {
             is_remote_up && replication.source().is_some_and(|source| !source.is_paused)
         };
         Self {
             window_seconds: state.retention_of(record).map_or(0, |seconds| seconds.get()),
-            schedules: own.chain(of_policies).collect(),
+            schedules: state
+                .schedules_of(record)
+                .map(|(policy, schedule)| ((policy, schedule.frequency()), schedule.interval))
+                .collect(),
             every_seconds: state
                 .replication(record.id)
                 .filter(is_running)

@@ -2,12 +2,13 @@
 //! sends.
 //!
 //! A catalogue is data from an untrusted party. No scope and no policy reads it: its labels reach a volume only by a promotion.
-//! It also keeps what was said earlier about each replica. Those entries that were valid longest stay, so no flood displaces them.
+//! What a disk was in its recovery points is in their [manifests](super::manifest).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::lun::MAX_LUN;
+use super::manifest::{Manifest, Points};
 use super::nvme::NAMESPACES;
 use super::tier::Tier;
 use gemel_message::message;
@@ -36,9 +37,9 @@ pub struct Catalog {
     pub entries: BTreeMap<ClusterUuid, Entry>,
     /// This cluster's volumes whose replication record is gone, oldest first.
     pub departures: Vec<(ClusterUuid, Departure)>,
-    /// The earlier entries of each replica, oldest first, each with the time at which it was replaced.
+    /// What format 23 has recorded in place of manifests: see [`Self::former_entries`].
     #[serde(skip_serializing_if = "is_zero")]
-    pub history: BTreeMap<ClusterUuid, Vec<(u64, Entry)>>,
+    pub(super) history: BTreeMap<ClusterUuid, Vec<(u64, Entry)>>,
 }
 
 /// A volume, as its source describes it.
@@ -209,37 +210,15 @@ pub enum CatalogCommand {
     Record(RemoteName, BTreeMap<ClusterUuid, Entry>),
     /// Gives a volume this name, whichever it has now. Later commands of a batch can then rely on the name.
     Name(VolumeId, VolumeName),
+    /// Records the manifest of a cut that has arrived.
+    Manifest(Manifest),
+    /// Records that a volume no longer has a recovery point in these ranges.
+    Expire(VolumeId, Vec<Points>),
 }
 
 impl From<CatalogCommand> for Command {
     fn from(command: CatalogCommand) -> Self {
         Self::Catalog(command)
-    }
-}
-
-impl Catalog {
-    /// What the remote had said about a volume at this time, or first.
-    pub fn entry_at(&self, id: ClusterUuid, unix_ms: u64) -> Option<&Entry> {
-        let earlier = self.history.get(&id).into_iter().flatten().find(|(until_ms, _)| unix_ms < *until_ms);
-        earlier.map(|(_, entry)| entry).or_else(|| self.entries.get(&id))
-    }
-
-    /// Keeps an entry that has been replaced. An entry that has to give way leaves its time to the one before it.
-    fn remember(&mut self, id: ClusterUuid, entry: Entry, now_ms: u64, keep_ms: u64) {
-        let all = self.history.entry(id).or_default();
-        all.push((now_ms, entry));
-        while all.len() > MAX_HISTORY
-            || all.iter().map(|(_, entry)| entry.text_bytes()).sum::<usize>() > MAX_HISTORY_BYTES
-        {
-            let duration = |index: &usize| all[*index].0.saturating_sub(all[index - 1].0);
-            let Some(shortest) = (1..all.len()).rev().min_by_key(duration) else { break };
-            if all[0].0.saturating_add(keep_ms) < now_ms {
-                all.remove(0);
-            } else {
-                let (until_ms, _) = all.remove(shortest);
-                all[shortest - 1].0 = until_ms;
-            }
-        }
     }
 }
 
@@ -260,7 +239,7 @@ impl Entry {
             })
     }
 
-    fn text_bytes(&self) -> usize {
+    pub(super) fn text_bytes(&self) -> usize {
         let labels: usize = self.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
         labels + self.name.as_str().len() + self.description.len() + self.machine.len()
     }
@@ -354,6 +333,8 @@ impl ControlState {
                 let name = self.volume_by_id(id).ok_or(Rejection::NoSuchVolumeId(id))?.name.clone();
                 return self.rename_volume(&name, new_name);
             }
+            CatalogCommand::Manifest(manifest) => return Ok(self.add_manifest(manifest)),
+            CatalogCommand::Expire(volume, points) => return Ok(self.expire_points(volume, &points)),
             CatalogCommand::Restore(remote, catalog) => (remote, catalog),
             CatalogCommand::Record(remote, entries) => {
                 let mut catalog = Catalog { digest: 0, ..self.catalog(&remote).clone() };
@@ -374,7 +355,9 @@ impl ControlState {
                         catalog.entries.remove(&id);
                         continue;
                     };
-                    if let Some(former) = catalog.entries.insert(id, entry) {
+                    if let Some(former) = catalog.entries.insert(id, entry)
+                        && self.predates(Rule::Manifests)
+                    {
                         catalog.remember(id, former, unix_ms, keep_ms);
                     }
                 }
@@ -434,6 +417,3 @@ const MAX_ANNOUNCED_SCHEDULES: usize = 16;
 const MAX_MAPPINGS: usize = 4;
 /// As many as a remote has replicas.
 const MAX_DEPARTURES: usize = 2048;
-/// The earlier entries of one replica, and their text. One is always kept.
-const MAX_HISTORY: usize = 8;
-const MAX_HISTORY_BYTES: usize = 4096;

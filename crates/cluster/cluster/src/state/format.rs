@@ -7,7 +7,8 @@
 //! To add a format, raise [`NEWEST_FORMAT`] and the newest control version, and list its commands in `Command::format`.
 //! What formats before [`BASE_FORMAT`] did differently is in `legacy.rs`.
 
-use super::replication::ReplicationCommand;
+use super::catalog::CatalogCommand;
+use super::replication::{Replication, ReplicationCommand};
 use super::{Command, ControlState, Outcome, Rejection, legacy, revision};
 
 /// The newest format that this release supports.
@@ -78,9 +79,11 @@ impl Command {
             Self::Commit { commands, .. } => {
                 commands.iter().map(Self::format).fold(revision::FORMAT, u32::max)
             }
-            Self::KeepLabels(_) => 24,
+            Self::KeepLabels(_) | Self::Catalog(CatalogCommand::Manifest(_) | CatalogCommand::Expire(..)) => {
+                24
+            }
             Self::Replicate(ReplicationCommand::Swap(changes))
-                if changes.values().flat_map(|(_, new)| new).any(|new| !new.standing().is_current()) =>
+                if changes.values().flat_map(|(_, new)| new).any(Replication::needs_format_24) =>
             {
                 24
             }

@@ -6,11 +6,12 @@
 //!
 //! A command that its format could not express never entered a log, because every release checks that before it proposes.
 
+use super::catalog::{Catalog, Entry};
 use super::format::BASE_FORMAT;
 use super::recovery::VolumeLabel;
 use super::replication::ReplicationCommand;
 use super::volume::{MAX_VOLUMES, MIN_VOLUME_BYTES, VolumeRecord};
-use super::{Command, ControlState, Rejection, VolumeKind};
+use super::{ClusterUuid, Command, ControlState, Rejection, VolumeKind};
 use gemel_base::units::VolumeId;
 
 /// A state of an even older format is read as this one. Its missing fields have defaults.
@@ -51,6 +52,8 @@ pub(super) enum Rule {
     CommandsById,
     /// A volume remembers when it was promoted.
     PromotionTimes,
+    /// Each received cut has a manifest, and a catalogue keeps no earlier entries.
+    Manifests,
 }
 
 impl Rule {
@@ -65,10 +68,40 @@ impl Rule {
             | Self::FormerLabels
             | Self::OneRecord
             | Self::CommandsById
-            | Self::PromotionTimes => 24,
+            | Self::PromotionTimes
+            | Self::Manifests => 24,
         }
     }
 }
+
+impl Catalog {
+    /// A replica's entries from before [`Rule::Manifests`], oldest first, each with the time at which it was replaced.
+    pub fn former_entries(&self, id: ClusterUuid) -> impl Iterator<Item = &(u64, Entry)> {
+        self.history.get(&id).into_iter().flatten()
+    }
+
+    /// Keeps an entry that has been replaced. An entry that has to give way leaves its time to the one before it.
+    pub(super) fn remember(&mut self, id: ClusterUuid, entry: Entry, now_ms: u64, keep_ms: u64) {
+        let all = self.history.entry(id).or_default();
+        all.push((now_ms, entry));
+        while all.len() > MAX_HISTORY
+            || all.iter().map(|(_, entry)| entry.text_bytes()).sum::<usize>() > MAX_HISTORY_BYTES
+        {
+            let duration = |index: &usize| all[*index].0.saturating_sub(all[index - 1].0);
+            let Some(shortest) = (1..all.len()).rev().min_by_key(duration) else { break };
+            if all[0].0.saturating_add(keep_ms) < now_ms {
+                all.remove(0);
+            } else {
+                let (until_ms, _) = all.remove(shortest);
+                all[shortest - 1].0 = until_ms;
+            }
+        }
+    }
+}
+
+/// The earlier entries of one replica, and their text. One is always kept.
+const MAX_HISTORY: usize = 8;
+const MAX_HISTORY_BYTES: usize = 4096;
 
 /// The first format of a command that cannot wait for the format to be raised, which takes every voter. `None` for all others.
 pub(super) fn format_of_essential(command: &Command) -> Option<u32> {

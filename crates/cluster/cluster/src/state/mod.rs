@@ -38,6 +38,7 @@ mod layout;
 mod legacy;
 pub mod limits;
 pub mod lun;
+pub mod manifest;
 pub mod migration;
 mod naming;
 pub mod node;
@@ -160,6 +161,9 @@ pub struct ControlState {
     /// By a rising number.
     #[serde(default, skip_serializing_if = "is_zero", with = "shared_records")]
     former_labels: BTreeMap<u64, std::sync::Arc<former_labels::FormerLabels>>,
+    /// By a rising number.
+    #[serde(default, skip_serializing_if = "is_zero", with = "shared_records")]
+    manifests: BTreeMap<u64, std::sync::Arc<manifest::Manifest>>,
 }
 
 impl ControlState {

@@ -180,6 +180,12 @@ impl PolicySchedule {
     }
 }
 
+impl From<SnapshotSchedule> for PolicySchedule {
+    fn from(interval: SnapshotSchedule) -> Self {
+        Self { interval, at_minute: 0, later_minutes: BTreeSet::new(), weekdays: 0, day_of_month: 0 }
+    }
+}
+
 impl PolicyRules {
     fn check(&self, policy: &PolicyName) -> Result<(), Rejection> {
         self.schedules.iter().try_for_each(PolicySchedule::check)?;
@@ -249,6 +255,17 @@ impl ControlState {
         self.policies.iter().filter(|(_, policy)| policy.covers(record) && !record.is_replica())
     }
 
+    /// A volume's schedules, each with its policy. Its own are those of a policy without a name, in UTC.
+    pub fn schedules_of<'a>(
+        &'a self,
+        record: &'a VolumeRecord,
+    ) -> impl Iterator<Item = (Option<&'a PolicyName>, PolicySchedule)> {
+        let own = record.snapshot_schedules.iter().map(|interval| (None, interval.into()));
+        own.chain(self.policies_of(record).flat_map(|(name, policy)| {
+            policy.rules.schedules.iter().map(move |schedule| (Some(name), schedule.clone()))
+        }))
+    }
+
     /// A volume's retention window: the longest of its own and those of its policies.
     pub fn retention_of(&self, record: &VolumeRecord) -> Option<RetentionSeconds> {
         let windows = self.policies_of(record).map(|(_, policy)| policy.rules.retention_seconds);
@@ -261,12 +278,10 @@ impl ControlState {
         let is_replicated = self.replication(record.id).is_some_and(|replication| {
             replication.source().is_some_and(|source| !source.is_paused) || replication.is_read_only()
         });
-        let has_schedule = self.policies_of(record).any(|(_, policy)| !policy.rules.schedules.is_empty());
-        has_schedule
-            || is_replicated
+        is_replicated
             || record.is_snapshot_export
             || record.is_scratch()
-            || !record.snapshot_schedules.is_empty()
+            || self.schedules_of(record).next().is_some()
             || self.retention_of(record).is_some()
     }
 

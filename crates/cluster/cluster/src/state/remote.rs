@@ -220,6 +220,7 @@ impl ControlState {
         let mut catalogs = std::mem::take(&mut self.catalogs);
         catalogs.retain(|name, _| self.remote(name).is_ok() || self.replications_with(name).next().is_some());
         self.catalogs = catalogs;
+        self.drop_unused_manifests();
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Departure, Entry};
+use super::is_zero;
 use super::node::KeyFingerprint;
 use super::recovery::PROMOTION_REVISIONS;
 use super::remote::{Remote, RemoteInvitation};
@@ -75,6 +76,9 @@ pub struct SourceState {
     /// Since format 24.
     #[serde(skip_serializing_if = "Standing::is_current")]
     pub standing: Standing,
+    /// This volume's part of the pending cut's manifest. Since format 24.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub entry: Option<Box<Entry>>,
 }
 
 /// Whether a source is still the copy in use. Only a start of its whole site puts that in question, so a remote alone cannot stop
@@ -110,6 +114,9 @@ pub struct Cut {
     pub requests: u64,
     /// Whether its transfer compares all data.
     pub verifies: bool,
+    /// A digest of its volumes, with their names and labels. Zero before format 24.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub digest: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +130,9 @@ pub struct ReplicaState {
     pub progress: Option<(u64, u64)>,
     /// A complete recovery point that waits for the rest of the group.
     pub received: Option<ReceivedPoint>,
+    /// This volume's part of that point's manifest. Since format 24.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub entry: Option<Box<Entry>>,
     /// The recovery point that hosts read.
     pub shown: Option<ReceivedPoint>,
 }
@@ -191,6 +201,13 @@ impl Replication {
     /// The standing of a source. Other roles have the default.
     pub fn standing(&self) -> Standing {
         self.source().map(|source| source.standing).unwrap_or_default()
+    }
+
+    pub(super) fn needs_format_24(&self) -> bool {
+        let is_new = |source: &SourceState| {
+            !source.standing.is_current() || source.pending.is_some_and(|cut| cut.digest != 0)
+        };
+        self.source().is_some_and(is_new) || self.replica().is_some_and(|replica| replica.entry.is_some())
     }
 
     /// Whether the two volumes are replicated at one cut.

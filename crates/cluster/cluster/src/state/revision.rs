@@ -4,6 +4,7 @@
 
 use std::mem::discriminant;
 
+use super::catalog::CatalogCommand;
 use super::migration::MigrationCommand;
 use super::replication::{Replication, ReplicationCommand};
 use super::scope::ScopeCommand;
@@ -26,7 +27,8 @@ impl ControlState {
             Command::Replicate(ReplicationCommand::Swap(changes)) => {
                 changes.iter().all(|(id, (_, new))| self.replication(*id).map(role) == new.as_ref().map(role))
             }
-            Command::BeginEpoch { .. }
+            Command::Catalog(CatalogCommand::Manifest(_) | CatalogCommand::Expire(..))
+            | Command::BeginEpoch { .. }
             | Command::RecordWatermarks { .. }
             | Command::SaveReservations { .. }
             | Command::SaveRollback { .. }

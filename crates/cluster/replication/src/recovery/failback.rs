@@ -1,8 +1,9 @@
-//! Accepts and reverses by label. Both can be repeated, and then take in the disks that a platform has created since.
+//! Accepts and reverses, by label or by name. By label, both can be repeated, and then take in the disks that a platform has created since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Disk, DiskState, Machine, Plan, Selection, plan};
+use crate::admission::is_accepted;
 use crate::admission::refused;
 use crate::catalog::machine_key;
 use crate::frame::Intent;
@@ -15,13 +16,18 @@ use crate::names::spare;
 use crate::pairing::inherit_limits;
 use crate::pairing::paired;
 use crate::records::find_by_id;
+use crate::records::group_of;
 use crate::records::{identity, superseded};
+use crate::roles::Settings;
 use crate::roles::is_promoting;
 use crate::{Draft, all, roles};
 use crate::{Failure, FailureKind, Replicator, Site};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::RemoteName;
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::Command;
 use gemel_cluster::state::ControlState;
+use gemel_cluster::state::replication::ReplicationCommand;
 use gemel_cluster::state::replication::{Replication, ReplicationRole};
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
@@ -125,7 +131,7 @@ pub fn accept_selection(
     selection: &Selection,
     remote: &RemoteName,
 ) -> Result<Vec<VolumeId>, Failure> {
-    let (state, now_ms) = (draft.state(), draft.now_ms());
+    let state = draft.state();
     paired(&state, remote)?;
     let mut accepted = chosen(&state, selection)?.0;
     accepted.retain(|id| state.replication(*id).is_some_and(|replication| replication.remote == *remote));
@@ -133,16 +139,84 @@ pub fn accept_selection(
         let label = selection.label();
         return Err(FailureKind::NotFound.because(message!("recovery-nothing-to-accept", label, remote)));
     }
-    let writable = BTreeSet::from_iter(accepted.iter().copied().filter(|id| !state.is_replica(*id)));
-    let groups = Vec::from_iter(writable.iter().map(|id| automatic_number(draft.random("alone", *id))));
-    draft.check_unused(writable.clone())?;
-    draft.modify(writable, |_, records| {
-        for (own, group) in records.values_mut().zip(groups) {
-            roles::make_replica(own, now_ms);
-            own.group = group;
+    let writable = accepted.iter().copied().filter(|id| !state.is_replica(*id));
+    accept(draft, writable.collect(), remote, automatic_number).map(|()| accepted.into_iter().collect())
+}
+
+/// Makes a volume the replica of its counterpart at the remote, or of whichever volume the remote offers under its name. Only what
+/// differs from its contents is sent.
+///
+/// # Errors
+/// If hosts use the volume.
+pub fn accept_volume(draft: &mut dyn Draft, volume: &VolumeName, remote: &RemoteName) -> Result<(), Failure> {
+    let id = roles::find_ordinary(&draft.state(), volume)?.0.id;
+    if is_promoting(&draft.state(), id) {
+        return Err(FailureKind::Stale.because(message!("replica-promoting", volume)));
+    }
+    accept(draft, [id].into(), remote, |random| random)
+}
+
+/// Makes volumes replicas, each in a group of its own, whose number `group` makes of a random one.
+fn accept(
+    draft: &mut dyn Draft,
+    volumes: BTreeSet<VolumeId>,
+    remote: &RemoteName,
+    group: fn(u64) -> u64,
+) -> Result<(), Failure> {
+    let (state, mut swap) = (draft.state(), BTreeMap::new());
+    draft.check_unused(volumes.iter().copied().filter(|id| !state.is_replica(*id)).collect())?;
+    for id in volumes {
+        let (record, known) = find_by_id(&state, id)?;
+        let new = roles::new_record(draft, record, remote);
+        let (group, since_unix_ms) = (group(new.group), new.since_unix_ms);
+        let mut own =
+            Replication { remote: remote.clone(), group, since_unix_ms, ..known.cloned().unwrap_or(new) };
+        if own.is_read_only() {
+            // Without an identity, it is open to a new source.
+            own.id = own.id.filter(|_| is_accepted(&own));
+        } else {
+            roles::make_replica(&mut own, since_unix_ms);
         }
-        Ok((accepted.into_iter().collect(), Vec::new()))
-    })
+        inherit_limits(draft, record, remote)?;
+        swap.insert(id, (known.map(|known| known.revision), Some(own)));
+    }
+    draft.apply(vec![Command::Replicate(ReplicationCommand::Swap(swap))])
+}
+
+/// Sends back a promoted volume and the promoted members of its group, except those that the remote no longer replicates. Returns them.
+///
+/// # Errors
+/// If the remote refuses one. If it became unreachable, it may expect some of them already; repeat the act.
+pub fn reverse_volume(
+    draft: &mut dyn Draft,
+    volume: &VolumeName,
+    to: Option<&RemoteName>,
+) -> Result<Vec<VolumeId>, Failure> {
+    let state = draft.state();
+    let id = roles::find(&state, volume)?.0.id;
+    let mut group = group_of(&state, id)?;
+    if group.keys().any(|member| is_promoting(&state, *member)) {
+        return Err(FailureKind::Stale.because(message!("replica-promoting", volume)));
+    }
+    group.retain(|_, replication| replication.role == ReplicationRole::Promoted);
+    let remote = to.unwrap_or(
+        &group.get(&id).ok_or_else(|| refused(message!("replication-not-promoted", volume)))?.remote,
+    );
+    let taken = all(group.iter().map(|(member, known)| {
+        let record = find_by_id(&state, *member)?.0;
+        match reversed(draft, record, Replication { remote: remote.clone(), ..known.clone() }) {
+            Ok(own) => Ok(Some((*member, (Some(known.revision), own)))),
+            Err(failure) if *member == id || failure.kind.is_transient() => Err(failure),
+            Err(failure) if failure.kind == FailureKind::Retired => Ok(None),
+            Err(reason) => {
+                Err(reason.kind.because(message!("replication-member-refused", volume = record.name, reason)))
+            }
+        }
+    }))?;
+    let newcomers = Newcomers::from_iter(taken.into_iter().flatten());
+    let members = newcomers.keys().copied().collect();
+    form(draft, &members, &newcomers, (remote, Settings::default()), is_automatic(group[&id].group))?;
+    Ok(members.into_iter().collect())
 }
 
 /// Sends the selected volumes back, machine by machine: promoted ones, new ones, and those that are being sent back already.
@@ -185,7 +259,7 @@ fn send_back(
         let (record, known) = find_by_id(&state, *id)?;
         let prepared = match known {
             Some(own) if own.source().is_some() => return Ok(()),
-            Some(own) => reversed(draft, record, own, remote),
+            Some(own) => reversed_with_free_name(draft, record, own, remote),
             None => new_source(draft, record, remote),
         };
         match prepared {
@@ -221,32 +295,38 @@ fn send_back(
     Ok(Reversal { remote: remote.clone(), sent, repeated, refusal })
 }
 
-/// Offers the reversal of a promoted volume. Returns its record as a source.
-fn reversed(
+/// The same as [`reversed`], under the volume's present name, or a spare one if that is taken there.
+fn reversed_with_free_name(
     draft: &mut dyn Draft,
     record: &VolumeRecord,
     known: &Replication,
     remote: &RemoteName,
 ) -> Result<Replication, Failure> {
-    if known.role != ReplicationRole::Promoted {
+    let id = identity(&draft.state(), record);
+    let named = |remote_volume| Replication { remote: remote.clone(), remote_volume, ..known.clone() };
+    match reversed(draft, record, named(record.name.clone())) {
+        Err(failure) if failure.kind == FailureKind::Refused => {
+            reversed(draft, record, named(spare(&record.name, id)))
+        }
+        outcome => outcome,
+    }
+}
+
+/// Offers the reversal of a promoted volume. Returns its record as a source.
+fn reversed(
+    draft: &mut dyn Draft,
+    record: &VolumeRecord,
+    promoted: Replication,
+) -> Result<Replication, Failure> {
+    if promoted.role != ReplicationRole::Promoted {
         return Err(superseded());
     }
-    let id = identity(&draft.state(), record);
-    let mut own = Replication {
-        remote: remote.clone(),
-        remote_volume: record.name.clone(),
-        id: Some(id),
-        ..roles::as_source(known, draft.now_ms())
+    let own = Replication {
+        id: Some(identity(&draft.state(), record)),
+        ..roles::as_source(&promoted, draft.now_ms())
     };
-    if draft
-        .inquire(draft.offer(record, &own, Intent::CheckReverse))
-        .is_err_and(|failure| failure.kind == FailureKind::Refused)
-    {
-        // The name may be taken there.
-        own.remote_volume = spare(&record.name, id);
-    }
     draft.inquire(draft.offer(record, &own, Intent::CheckReverse))?;
-    inherit_limits(draft, record, remote)?;
+    inherit_limits(draft, record, &own.remote)?;
     draft.prepare(draft.offer(record, &own, Intent::Reverse)).map(|()| own)
 }
 

@@ -2,12 +2,13 @@
 //!
 //! [`plan`] reads only the control state, and changes nothing. Its guarantees:
 //! - the ready disks of a machine have the same cut, unless [`Selection::may_mix_points`];
-//! - a machine has every disk of its cut, also one that the source has deleted since;
+//! - a machine has the disks, names and labels of its cut's manifest, whatever the source has done since. A disk that it lacks is missing;
 //! - no two ready disks have the same name, and none has the name of a volume that cannot give way;
 //! - every disk that the source has announced is listed, with the reason if it is left out.
 
 pub mod failback;
 pub mod orphans;
+mod points;
 pub mod promotion;
 pub mod rehearsal;
 #[cfg(test)]
@@ -15,6 +16,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::points::{Descriptions, choose_point};
 use super::catalog::entry_of;
 use super::incoming::{awaited_copy, is_taking_copy, origin_of};
 use super::records::by_identity;
@@ -37,7 +39,7 @@ pub struct Selection {
     pub remote: Option<RemoteName>,
     /// Disregards what the source has deleted or stopped replicating since then, in milliseconds since the Unix epoch.
     pub deleted_since_ms: Option<u64>,
-    /// Uses the catalogue as it was at this time, and leaves out the replicas that were created later.
+    /// Uses the manifests of this time, and leaves out the replicas that were created later.
     pub catalog_at_ms: Option<u64>,
     /// The present time. A replica that seems newer was created under a wrong clock, and is not left out.
     pub now_ms: Option<u64>,
@@ -49,6 +51,8 @@ pub struct Selection {
     pub only: Option<BTreeSet<ClusterUuid>>,
     /// Only these volumes, whatever the source has done with them since.
     pub volumes: Option<BTreeSet<VolumeId>>,
+    /// Takes the disks as their source has them now, in place of the manifests. A switch has proved that the data is the same.
+    pub is_current: bool,
 }
 
 /// What a promotion would do.
@@ -132,9 +136,13 @@ impl Selection {
     /// Adds the disks that have had the label at any recorded time. An intruder may have removed it.
     #[must_use]
     pub fn with_former_disks(self, state: &ControlState) -> Self {
-        let former = state.replications().filter_map(|(_, replication)| {
-            let earlier = state.catalog(&replication.remote).history.get(&replication.id?)?;
-            replication.id.filter(|_| earlier.iter().any(|(_, entry)| self.matches(&entry.labels)))
+        let mut remotes = BTreeMap::new();
+        let former = state.replications().filter_map(|(_, own)| {
+            let described =
+                remotes.entry(&own.remote).or_insert_with(|| Descriptions::of(state, &own.remote));
+            own.id.filter(|id| {
+                own.is_read_only() && described.all(*id).any(|entry| self.matches(&entry.labels))
+            })
         });
         Self {
             only: Some(plan(state, &self).disks().filter_map(|disk| disk.id).chain(former).collect()),
@@ -148,6 +156,11 @@ impl Selection {
             Some(_) => gemel_message::message!("recovery-no-replicas-then", label = self.label()),
             None => gemel_message::message!("recovery-no-replicas", label = self.label()),
         })
+    }
+
+    /// Whether a machine is what its manifest says. It is not if it gets the labels of another time than its data.
+    fn follows_manifests(&self) -> bool {
+        !self.is_current && self.volumes.is_none() && self.catalog_at_ms.is_some() == self.timelines.is_some()
     }
 
     fn lists(&self, disk: &Disk) -> bool {
@@ -239,15 +252,15 @@ pub fn check_time(state: &ControlState, selection: &Selection) -> Result<(), cra
 
 /// The replicas that were one machine with this one at a time. An intruder may have split their group since.
 pub fn former_group(state: &ControlState, own: &Replication, at_ms: u64) -> BTreeSet<ClusterUuid> {
-    let catalog = state.catalog(&own.remote);
+    let described = Descriptions::of(state, &own.remote);
     let machine = |id: ClusterUuid| {
-        let entry = catalog.entry_at(id, at_ms).filter(|entry| entry.departure.is_none())?;
-        Some((&entry.machine, &entry.policy))
+        let entry = described.at(id, at_ms).filter(|entry| entry.departure.is_none())?;
+        Some((entry.machine, entry.policy))
     };
     let Some(wanted) = own.id.and_then(machine) else { return BTreeSet::new() };
     let replicas =
         state.replications().filter(|(_, other)| other.remote == own.remote && other.is_read_only());
-    replicas.filter_map(|(_, other)| other.id).filter(|id| machine(*id) == Some(wanted)).collect()
+    replicas.filter_map(|(_, other)| other.id).filter(|id| machine(*id).as_ref() == Some(&wanted)).collect()
 }
 
 fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
@@ -257,7 +270,9 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
         .chain(state.replications().map(|(_, replication)| &replication.remote));
     let mut plan = Plan::default();
     for remote in BTreeSet::from_iter(remotes).into_iter().filter(|remote| selection.allows(remote)) {
-        let mut disks = disks_of(state, remote, selection);
+        let described = Descriptions::of(state, remote);
+        let mut disks = disks_of(state, remote, &described, selection);
+        add_relabelled(&mut disks, &described, selection);
         if selection.only.is_some() {
             disks.retain(|disk| {
                 selection.lists(disk)
@@ -268,7 +283,7 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
             disks.retain(|disk| disk.volume.is_some_and(|id| volumes.contains(&id)));
         }
         keep_unreplaced(state, &mut disks);
-        mark_replaced(&mut disks);
+        mark_replaced(&mut disks, &described);
         let mut machines: BTreeMap<(String, Option<PolicyName>), Vec<Disk>> = BTreeMap::new();
         for disk in disks {
             machines.entry((disk.entry.machine.clone(), disk.entry.policy.clone())).or_default().push(disk);
@@ -281,13 +296,17 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
             {
                 disks.retain(|disk| selection.matches(&disk.entry.labels));
             }
-            go_back(&mut disks, selection);
+            described.go_back(&mut disks, selection);
             let chosen = choose_point(&mut disks, selection.may_mix_points);
             cuts.extend(chosen.map(|(cut, _)| (cut, planned.len())));
             let point_unix_ms = chosen.map(|(_, unix_ms)| unix_ms);
             planned.push(Machine { remote: remote.clone(), name, point_unix_ms, disks });
         }
-        add_departed(&mut planned, &cuts, selection);
+        described.add_departed(&mut planned, &cuts, selection);
+        for machine in &mut planned {
+            described.add_missing(state, machine, selection);
+            machine.disks.sort_by(|one, other| one.entry.name.cmp(&other.entry.name));
+        }
         plan.machines.extend(planned.into_iter().filter(|machine| !machine.disks.is_empty()));
     }
     // A machine that is left out keeps its names, which another may have counted on.
@@ -295,7 +314,12 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
     plan
 }
 
-fn disks_of(state: &ControlState, remote: &RemoteName, selection: &Selection) -> Vec<Disk> {
+fn disks_of(
+    state: &ControlState,
+    remote: &RemoteName,
+    described: &Descriptions<'_>,
+    selection: &Selection,
+) -> Vec<Disk> {
     let (catalog, local) = (state.catalog(remote), by_identity(state, remote));
     let is_own = |(record, replication): &(&VolumeRecord, &Replication)| {
         replication.remote == *remote && origin_of(state, record.id).is_none()
@@ -303,7 +327,7 @@ fn disks_of(state: &ControlState, remote: &RemoteName, selection: &Selection) ->
     let present = state
         .replications()
         .filter(is_own)
-        .filter_map(|(record, replication)| disk_of(state, record, replication, selection));
+        .filter_map(|(record, replication)| disk_of(state, (record, replication), described, selection));
     // A disk that was deleted after its promotion is not missing.
     let is_absent = |id: &ClusterUuid| match local.get(id) {
         Some((record, own)) => record.is_deleted() && own.role != ReplicationRole::Promoted,
@@ -334,19 +358,20 @@ fn disks_of(state: &ControlState, remote: &RemoteName, selection: &Selection) ->
 /// that is newer than the selected catalogue.
 fn disk_of(
     state: &ControlState,
-    record: &VolumeRecord,
-    own: &Replication,
+    (record, own): (&VolumeRecord, &Replication),
+    described: &Descriptions<'_>,
     selection: &Selection,
 ) -> Option<Disk> {
     let point_of =
         |id| Some((id, state.replication(id)?.shown().filter(|point| point.cut.is_some())?.clone()));
     let is_dated =
         selection.now_ms.is_none_or(|now_ms| crate::age_ms(record.created_unix_ms, now_ms).is_some());
-    let known = match selection.catalog_at_ms {
-        Some(at_ms) if own.replica().is_some() && is_dated && record.created_unix_ms > at_ms => return None,
-        Some(at_ms) => own.id.and_then(|id| state.catalog(&own.remote).entry_at(id, at_ms)),
-        None => state.catalog_entry(own),
-    };
+    if own.replica().is_some()
+        && is_dated
+        && selection.catalog_at_ms.is_some_and(|at_ms| record.created_unix_ms > at_ms)
+    {
+        return None;
+    }
     let copy = awaited_copy(state, record.id);
     let history = state.role_history(record.id);
     // A volume that a switch has just handed over has that cut as its contents.
@@ -362,6 +387,17 @@ fn disk_of(
     let point = point_of(record.id)
         .or_else(|| copy.and_then(point_of))
         .or(handed_over.map(|point| (record.id, point)));
+    let known = own.id.and_then(|id| match selection.catalog_at_ms {
+        Some(at_ms) => described.at(id, at_ms),
+        None => {
+            let in_point = point
+                .as_ref()
+                .filter(|_| !selection.is_current)
+                .and_then(|point| described.in_point(id, point));
+            in_point.or_else(|| state.catalog_entry(own).cloned())
+        }
+    });
+    let known = known.as_ref();
     let departure = known.and_then(|entry| entry.departure);
     let is_regarded = |ms: u64| selection.deleted_since_ms.is_none_or(|since| ms < since);
     let departure =
@@ -419,6 +455,28 @@ fn disk_of(
     Some(Disk { id: own.id, entry, volume: Some(record.id), point, state: disk_state })
 }
 
+/// A disk that has got the label since its last cut is taken as it is now, unless the machine of that cut has the label.
+fn add_relabelled(disks: &mut [Disk], described: &Descriptions<'_>, selection: &Selection) {
+    let machine = |disk: &Disk| (disk.entry.machine.clone(), disk.entry.policy.clone());
+    let labelled =
+        disks.iter().filter(|disk| !disk.state.is_former() && selection.matches(&disk.entry.labels));
+    let selected = BTreeSet::from_iter(labelled.map(machine));
+    let is_left_out = |disk: &&mut Disk| {
+        selection.catalog_at_ms.is_none()
+            && disk.state == DiskState::Ready
+            && !selected.contains(&machine(disk))
+    };
+    for disk in disks.iter_mut().filter(is_left_out) {
+        if let Some(now) = disk
+            .id
+            .and_then(|id| described.catalog.entries.get(&id))
+            .filter(|now| selection.matches(&now.labels))
+        {
+            disk.entry = now.clone();
+        }
+    }
+}
+
 /// Whether a switch shows that a source is the copy in use, or the source stands in for a volume of the remote.
 fn is_running_here(state: &ControlState, record: &VolumeRecord, own: &Replication) -> bool {
     let stands_in = state.is_third_site_of(&own.remote) && own.id != Some(state.volume_uuid(record));
@@ -459,100 +517,25 @@ fn keep_unreplaced(state: &ControlState, disks: &mut [Disk]) {
     }
 }
 
-/// Gives a machine's disks the newest cut that all had by the selected time. Without one, each gets its own last point.
-///
-/// The time of arrival counts, because an intruder can backdate a point.
-fn go_back(disks: &mut [Disk], selection: &Selection) {
-    let Some((timelines, at_ms)) = selection.timelines.as_ref().zip(selection.catalog_at_ms) else { return };
-    let earlier = |disk: &Disk| {
-        let all = disk.volume.and_then(|id| timelines.get(&id)).into_iter().flatten();
-        Vec::from_iter(all.take_while(|arrival| arrival.unix_ms <= at_ms).map(|arrival| &arrival.point))
-    };
-    let is_wanted = |disk: &Disk| matches!(disk.state, DiskState::Ready | DiskState::NotSent);
-    let all = Vec::from_iter(
-        disks.iter().filter(|disk| is_wanted(disk)).map(earlier).filter(|points| !points.is_empty()),
-    );
-    let cuts =
-        Vec::from_iter(all.iter().map(|points| BTreeSet::from_iter(points.iter().map(|point| point.cut))));
-    let common = all
-        .iter()
-        .take(1)
-        .flatten()
-        .map(|point| point.cut)
-        .rfind(|cut| cuts.iter().all(|of_disk| of_disk.contains(cut)));
-    for disk in disks.iter_mut().filter(|disk| is_wanted(disk)) {
-        let point = earlier(disk).into_iter().rfind(|point| common.is_none_or(|cut| point.cut == cut));
-        disk.point = disk.volume.zip(point.cloned());
-        disk.state = if disk.point.is_some() { DiskState::Ready } else { DiskState::NoPoint };
-    }
-}
-
-/// Sorts one remote's disks by name, and leaves each name to the current disk that has data.
-fn mark_replaced(disks: &mut [Disk]) {
+/// Sorts one remote's disks by name, and leaves each name to the current disk that has data. One that the source has renamed since its
+/// last cut takes its new name.
+fn mark_replaced(disks: &mut [Disk], described: &Descriptions<'_>) {
     let rank = |disk: &Disk| {
         let unix_ms = disk.point.as_ref().map(|(_, point)| point.unix_ms);
         (disk.state.has_begun(), disk.state == DiskState::Ready, disk.entry.departure.is_none(), unix_ms)
     };
     disks.sort_by(|one, other| one.entry.name.cmp(&other.entry.name).then(rank(other).cmp(&rank(one))));
     for namesakes in disks.chunk_by_mut(|one, other| one.entry.name == other.entry.name) {
-        namesakes
-            .iter_mut()
-            .filter(|disk| disk.state.is_usable())
-            .skip(1)
-            .for_each(|disk| disk.state = DiskState::Replaced);
-    }
-}
-
-/// Gives each machine the disks that have taken part in its cut, and that the source has deleted or stopped since. `cuts` has the index
-/// of each chosen cut's machine. The machine's name may have changed with that.
-fn add_departed(machines: &mut [Machine], cuts: &BTreeMap<u32, usize>, selection: &Selection) {
-    let usable = machines.iter().flat_map(|machine| &machine.disks).filter(|disk| disk.state.is_usable());
-    let mut names = BTreeSet::from_iter(usable.map(|disk| disk.entry.name.clone()));
-    let part = |disk: &Disk| {
-        let arrivals = selection.timelines.as_ref().zip(disk.volume).and_then(|(all, id)| all.get(&id));
-        let earlier = arrivals
-            .into_iter()
-            .flatten()
-            .rev()
-            .filter_map(|arrival| Some((disk.volume?, arrival.point.clone())));
-        earlier.chain(disk.point.clone()).find_map(|(id, point)| Some((*cuts.get(&point.cut?)?, (id, point))))
-    };
-    for index in 0..machines.len() {
-        let has_left = |disk: &mut Disk| {
-            matches!(disk.state, DiskState::Deleted | DiskState::Stopped)
-                && (selection.only.is_none() || selection.lists(disk))
-        };
-        for disk in Vec::from_iter(machines[index].disks.extract_if(.., has_left)) {
-            match part(&disk).filter(|_| names.insert(disk.entry.name.clone())) {
-                Some((to, point)) => {
-                    machines[to].disks.push(Disk { point: Some(point), state: DiskState::Ready, ..disk })
-                }
-                None => machines[index].disks.push(disk),
+        for disk in namesakes.iter_mut().filter(|disk| disk.state.is_usable()).skip(1) {
+            let now = disk.id.and_then(|id| described.catalog.entries.get(&id));
+            match now.filter(|now| {
+                now.departure.is_none() && now.name != disk.entry.name && disk.state == DiskState::Ready
+            }) {
+                Some(now) => disk.entry.name = now.name.clone(),
+                None => disk.state = DiskState::Replaced,
             }
         }
     }
-    machines
-        .iter_mut()
-        .for_each(|machine| machine.disks.sort_by(|one, other| one.entry.name.cmp(&other.entry.name)));
-}
-
-/// Chooses the cut that the most current disks have, and returns it with its time. No cut fits disks that hosts may have written.
-fn choose_point(disks: &mut [Disk], may_mix: bool) -> Option<(u32, u64)> {
-    let mut cuts: BTreeMap<Option<u32>, (usize, usize, u64)> = BTreeMap::new();
-    for disk in disks.iter().filter(|disk| disk.state == DiskState::Ready) {
-        let Some((_, point)) = &disk.point else { continue };
-        let (current, all, unix_ms) = cuts.entry(point.cut).or_insert((0, 0, point.unix_ms));
-        *current += usize::from(disk.entry.departure.is_none() && !disk.entry.is_unlisted);
-        (*all, *unix_ms) = (*all + 1, point.unix_ms.min(*unix_ms));
-    }
-    let has_begun = disks.iter().any(|disk| disk.state.has_begun());
-    let chosen = cuts.into_iter().max_by_key(|(_, rank)| *rank).filter(|_| !has_begun);
-    for disk in disks.iter_mut().filter(|disk| disk.state == DiskState::Ready) {
-        if !may_mix && disk.point.as_ref().map(|(_, point)| point.cut) != chosen.map(|(cut, _)| cut) {
-            disk.state = DiskState::OtherPoint;
-        }
-    }
-    chosen.and_then(|(cut, (_, _, unix_ms))| Some((cut?, unix_ms)))
 }
 
 /// Leaves out each machine with a disk that cannot have its name. Returns whether there was any.

@@ -157,7 +157,9 @@ impl<S: Site> Replicator<S> {
                 .map(|record| record.name.clone())
         });
         if let Some(volume) = stopped {
-            return Ok(self.perform(|draft| crate::roles::accept(draft, &volume, &remote)).await?);
+            return Ok(self
+                .perform(|draft| crate::recovery::failback::accept_volume(draft, &volume, &remote))
+                .await?);
         }
         let (writable, replaced) =
             self.site.state(|state| giving_way(state, label, &own, &theirs.left_out, self.now_ms()))?;
@@ -200,7 +202,11 @@ fn giving_way(
     let (remote, entries) = (&own.remote, &state.catalog(&own.remote).entries);
     let wanted = BTreeSet::from_iter(own.disks.iter().filter_map(|id| Some(&entries.get(id)?.name)));
     let has_deletions = entries.values().any(Entry::is_deleted);
-    let plan = if has_deletions { recovery::plan(state, &Selection::of(label)) } else { Default::default() };
+    let plan = if has_deletions {
+        recovery::plan(state, &Selection { is_current: true, ..Selection::of(label) })
+    } else {
+        Default::default()
+    };
     let deleted = BTreeSet::from_iter(
         plan.disks().filter(|disk| disk.entry.is_deleted()).filter_map(|disk| disk.volume),
     );
@@ -241,7 +247,12 @@ fn giving_way(
 }
 
 fn selection_of(label: &str, own: &Switch) -> Selection {
-    Selection { remote: Some(own.remote.clone()), only: Some(own.disks.clone()), ..Selection::of(label) }
+    Selection {
+        remote: Some(own.remote.clone()),
+        only: Some(own.disks.clone()),
+        is_current: true,
+        ..Selection::of(label)
+    }
 }
 
 /// How long the consent lasts while the old site has not begun.

@@ -162,9 +162,7 @@ pub fn failed_policy(policy: &PolicyName, reason: &Message) -> Message {
 
 /// The shortest interval of a volume's own schedules and those of its policies.
 pub fn shortest_interval(state: &ControlState, record: &VolumeRecord) -> Option<Duration> {
-    let of_policies = state.policies_of(record).flat_map(|(_, policy)| &policy.rules.schedules);
-    let all = of_policies.map(|schedule| schedule.interval).chain(record.snapshot_schedules.iter());
-    all.map(|schedule| Duration::from_secs(schedule.every_seconds)).min()
+    state.schedules_of(record).map(|(_, schedule)| Duration::from_secs(schedule.interval.every_seconds)).min()
 }
 
 fn describe_window(fault: &WindowFault, names: &[String]) -> (Message, Message) {

@@ -7,6 +7,7 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::policy::Policy;
 use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::{Message, message};
 
 /// The joined groups of a state. Declared groups stay apart if their union would not fit into a cut, and while a member may run 1.1.0,
 /// which would split them again.
@@ -15,13 +16,20 @@ pub struct Groups<'a> {
     members: Vec<Vec<&'a VolumeRecord>>,
     /// Each volume's place in `members`.
     places: BTreeMap<VolumeId, usize>,
+    /// The volumes of the unions that do not fit.
+    split: BTreeSet<VolumeId>,
 }
 
 impl<'a> Groups<'a> {
     pub fn of(state: &'a ControlState) -> Self {
         let (mut members, mut places) = (Vec::<Vec<&VolumeRecord>>::new(), BTreeMap::new());
         let policies = state.policies().values().filter(|_| state.counts_revisions());
+        // A single group that is too large has an alert of its own.
+        let mut too_large = BTreeSet::new();
         for declared in policies.flat_map(|policy| declared_by(state, policy)) {
+            too_large.extend(
+                declared.iter().filter(|_| declared.len() > MAX_GROUP_VOLUMES).map(|record| record.id),
+            );
             // The largest takes in the others, so that each volume moves only a few times.
             let overlapping =
                 BTreeSet::from_iter(declared.iter().filter_map(|record| places.get(&record.id).copied()));
@@ -40,9 +48,10 @@ impl<'a> Groups<'a> {
                 .filter(|record| places.insert(record.id, place) != Some(place));
             members[place].extend(new);
         }
-        places.retain(|_, place| members[*place].len() <= MAX_GROUP_VOLUMES);
+        let split = places.extract_if(.., |_, place| members[*place].len() > MAX_GROUP_VOLUMES);
+        let split = split.map(|(id, _)| id).filter(|id| !too_large.contains(id)).collect();
         members.iter_mut().for_each(|group| group.sort_by_key(|record| record.id));
-        Self { state, members, places }
+        Self { state, members, places, split }
     }
 
     /// The volumes of a policy, by group.
@@ -57,6 +66,12 @@ impl<'a> Groups<'a> {
             groups.entry(key).or_default().push(record);
         }
         groups.into_values().collect()
+    }
+
+    /// Why one of these volumes is not taken with all that its groups join it to.
+    pub fn split<'r>(&self, mut volumes: impl Iterator<Item = &'r VolumeRecord>) -> Option<Message> {
+        let volume = &volumes.find(|record| self.split.contains(&record.id))?.name;
+        Some(message!("policy-groups-too-large", volume, max = MAX_GROUP_VOLUMES))
     }
 
     /// A volume's whole group, if it is in a joined one.
@@ -115,8 +130,8 @@ mod tests {
     use gemel_cluster::state::volume::{Redundancy, SectorSize};
     use gemel_cluster::state::{ClusterUuid, Command};
 
-    /// The sizes of the groups of a policy for machines with two disks, beside one that makes all volumes consistent.
-    fn sizes(format: u32, count: usize) -> Vec<usize> {
+    /// A policy for machines with two disks, beside one that makes all volumes consistent.
+    fn site(format: u32, count: usize) -> ControlState {
         let mut commands = vec![
             Command::CreateCluster {
                 name: "demo".parse().unwrap(),
@@ -158,6 +173,11 @@ mod tests {
         for (index, command) in (1..).zip(commands) {
             state.apply(index, command).unwrap();
         }
+        state
+    }
+
+    fn sizes(format: u32, count: usize) -> Vec<usize> {
+        let state = site(format, count);
         let guests = state.policies().values().next_back().unwrap();
         Groups::of(&state).in_policy(guests).iter().map(Vec::len).collect()
     }
@@ -167,5 +187,40 @@ mod tests {
         assert_eq!(sizes(24, 6), [6]);
         assert_eq!(sizes(23, 6), [2; 3]);
         assert_eq!(sizes(24, MAX_GROUP_VOLUMES + 2), [2; MAX_GROUP_VOLUMES / 2 + 1]);
+    }
+
+    #[test]
+    fn a_union_that_does_not_fit_is_reported() {
+        let mut state = site(24, MAX_GROUP_VOLUMES + 2);
+        let is_split = |state: &ControlState| Groups::of(state).split(state.live_volumes()).is_some();
+        assert!(!is_split(&state), "a single group");
+        // The consistent group now fits. Then one of its machines gets disks outside it.
+        for number in [0, 1, 2] {
+            let (volume, labels) =
+                (format!("v{number}").parse().unwrap(), [("site".to_owned(), "annex".to_owned())].into());
+            state
+                .apply(
+                    state.applied_index() + 1,
+                    Command::DescribeVolume { volume, description: None, labels },
+                )
+                .unwrap();
+        }
+        for (number, expected) in [(2, false), (1, true)] {
+            let labels = [("site".to_owned(), "annex".to_owned())].into();
+            let attach = PolicyCommand::Attach {
+                name: "guests".parse().unwrap(),
+                volumes: BTreeSet::new(),
+                labels,
+                is_on: true,
+            };
+            let (volume, labels) =
+                (format!("v{number}").parse().unwrap(), [("vm".to_owned(), "1".to_owned())].into());
+            let commands = vec![
+                Command::Policies(attach),
+                Command::DescribeVolume { volume, description: None, labels },
+            ];
+            state.apply(state.applied_index() + 1, Command::Batch(commands)).unwrap();
+            assert_eq!(is_split(&state), expected);
+        }
     }
 }

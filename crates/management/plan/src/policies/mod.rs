@@ -5,6 +5,7 @@ pub mod groups;
 pub mod warnings;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use jiff::tz::TimeZone;
 
@@ -106,10 +107,12 @@ pub fn list(state: &ControlState, now_ms: u64) -> Vec<messages::Policy> {
 }
 
 fn change(plan: &mut Plan, command: PolicyCommand, message: Message) -> Result<(), Refusal> {
+    let split = |state: Arc<ControlState>| groups::Groups::of(&state).split(state.live_volumes());
+    let was_split = split(plan.state()).is_some();
     if plan.apply(Command::Policies(command))? {
         plan.log("policy-changed", message);
     }
-    Ok(())
+    split(plan.state()).filter(|_| !was_split).map(Refusal::Impossible).map_or(Ok(()), Err)
 }
 
 fn shown(plan: &Plan, name: &PolicyName) -> Result<messages::Policy, Refusal> {

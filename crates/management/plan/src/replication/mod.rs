@@ -15,6 +15,7 @@ use gemel_cluster::name::{NodeName, RemoteName, VolumeName};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, message};
 use gemel_model::impact::Purpose;
+use gemel_replication::recovery::failback::{accept_volume, reverse_volume};
 use gemel_replication::recovery::promotion::promote_volume;
 use gemel_replication::{
     Draft, Event, Failure, FailureKind, Finding, Inquiry, NewReplication, PolicyGroup, Settings, roles,
@@ -138,13 +139,7 @@ impl Planner for messages::ReverseReplicationRequest {
     type Outcome = Replications;
 
     fn plan(&self, plan: &mut Plan) -> Result<Replications, Refusal> {
-        let sent = roles::reverse(plan, &self.volume.parse()?, optional(&self.remote)?.as_ref())?;
-        if let Some(remote) = sent.first().and_then(|first| remote_of(plan, *first)) {
-            let state = plan.state();
-            let volumes =
-                Vec::from_iter(sent.iter().filter_map(|id| Some(state.volume_by_id(*id)?.name.as_str())));
-            log_change(plan, message!("replication-added", volumes = volumes.join(", "), remote), &remote);
-        }
+        reverse_volume(plan, &self.volume.parse()?, optional(&self.remote)?.as_ref())?;
         Ok(Replications::of_group(plan, &self.volume))
     }
 }
@@ -155,7 +150,7 @@ impl Planner for messages::AcceptReplicationRequest {
 
     fn plan(&self, plan: &mut Plan) -> Result<Replications, Refusal> {
         let (volume, remote) = (self.volume.parse()?, self.remote.parse()?);
-        roles::accept(plan, &volume, &remote)?;
+        accept_volume(plan, &volume, &remote)?;
         log_change(plan, message!("replication-accepted", volume, remote), &remote);
         Ok(Replications::of_group(plan, &self.volume))
     }

@@ -38,6 +38,7 @@ use gemel_cluster::state::{Command, ControlState};
 use gemel_pair::ServedStore;
 use gemel_replication::frame::{Control, Frame};
 use gemel_replication::mutant::{self, Mutant};
+use gemel_replication::recovery::failback::{accept_volume, reverse_volume};
 use gemel_replication::recovery::promotion::promote_volume;
 use gemel_replication::roles;
 use gemel_replication::{Activities, Failure, NewReplication, Pressure, Replicator, Settings};
@@ -127,7 +128,7 @@ async fn live(sites: Rc<Sites>) -> Result<(), String> {
     sites.start_host(true);
     cluster.trace(|| "reverse".to_owned());
     sites
-        .act(true, async |replicator| replicator.perform(|draft| roles::reverse(draft, &name(0), None)).await)
+        .act(true, async |replicator| replicator.perform(|draft| reverse_volume(draft, &name(0), None)).await)
         .await?;
     let is_accepted = cluster.random.below(4) == 0;
     if is_accepted {
@@ -207,7 +208,7 @@ impl Sites {
     async fn accept(self: &Rc<Self>, is_third: bool) -> Result<(), String> {
         for index in 0..2 {
             self.act(is_third, async move |replicator| {
-                replicator.perform(|draft| roles::accept(draft, &name(index), &remote())).await
+                replicator.perform(|draft| accept_volume(draft, &name(index), &remote())).await
             })
             .await?;
         }

@@ -8,6 +8,7 @@ use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::state::volume::SectorSize;
 use gemel_replication::FailureKind;
 use gemel_replication::frame::{Intent, Offer, Point};
+use gemel_replication::recovery::failback::reverse_volume;
 use gemel_replication::recovery::promotion::promote_volume;
 use gemel_replication::roles;
 
@@ -154,7 +155,7 @@ fn a_reversal_sends_only_the_difference() {
         write(&sites, true, 1, 10..14, 3).await;
         sites
             .act(true, async |replicator| {
-                replicator.perform(|draft| roles::reverse(draft, &name(0), None)).await
+                replicator.perform(|draft| reverse_volume(draft, &name(0), None)).await
             })
             .await
             .unwrap();
@@ -173,7 +174,7 @@ fn a_reversal_sends_only_the_difference() {
 pub(super) async fn reverse(sites: &Rc<Sites>, is_third: bool) {
     sites
         .act(is_third, async |replicator| {
-            replicator.perform(|draft| roles::reverse(draft, &name(0), None)).await
+            replicator.perform(|draft| reverse_volume(draft, &name(0), None)).await
         })
         .await
         .unwrap();
@@ -336,6 +337,7 @@ fn a_hostile_source_changes_no_recovery_point_and_no_other_volume() {
         };
         let point = |size_bytes| {
             Intent::Transfer(Point {
+                entry: None,
                 snapshot: 9,
                 cut: 9,
                 volumes: 1,

@@ -161,6 +161,7 @@ fn a_node_whose_raft_log_has_stopped_does_not_call_a_served_volume_offline() {
         std::thread::sleep(std::time::Duration::from_secs(2));
         let status: Value = serde_json::from_slice(&pair.gemel("a", &["status"]).stdout).unwrap();
         assert_ne!(status["volumes"][0]["state"].as_str().unwrap(), "offline", "{status}");
+        println!("DEBUG {}", pair.ask("b", &["volume", "show", "demo"])["state"]);
     }
     pair.demo.interrupt();
 }

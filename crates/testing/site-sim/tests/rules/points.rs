@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use crate::recovery_by_label::{by_label, create, protect, run, wait_for_plan};
+use crate::recovery_by_label::{by_label, create, disks, protect, run, wait_for_plan};
 use crate::support::pair::Pair;
 use crate::support::replication::{noise, paired};
 use crate::support::service::{Service, errors, wait_until};
@@ -53,6 +53,22 @@ fn a_disk_is_promoted_with_its_machine_until_that_has_a_point_without_it() {
     by_label(&third, "promote");
     assert_eq!(run(&third, "volume list --label platform=pve").len(), 2);
     assert!(third.contents("vm-1-a") == noise(1, 1 << 20) && third.contents("vm-1-b") == noise(2, 1 << 20));
+}
+
+#[test]
+fn a_disk_that_is_moved_after_its_last_cut_is_promoted_in_its_former_machine() {
+    let (mut campus, third) = protected();
+    let expected = disks(&campus);
+    // The next points cannot arrive in time.
+    run(&campus, "remote set dr --bandwidth 1Mbit");
+    campus.fill("vm-1-a", &noise(4, 1 << 20));
+    campus.fill("vm-1-b", &noise(5, 1 << 20));
+    run(&campus, "volume rename vm-1-b vm-2-a");
+    run(&campus, "volume set vm-2-a --label vm=2");
+    std::thread::sleep(Duration::from_secs(4));
+    campus.end("-KILL");
+    run(&third, "replication promote --label vm=1 --confirm vm=1");
+    assert!(disks(&third) == expected);
 }
 
 #[test]

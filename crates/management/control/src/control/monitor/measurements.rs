@@ -88,8 +88,7 @@ impl Monitor {
         let (state, node) = (self.core.state(), &self.core.node);
         let scheduled = Vec::from_iter(status.volumes.iter().filter_map(|volume| {
             let record = state.volume_by_id(VolumeId(volume.id)).filter(|record| record.primary == *node)?;
-            let by_policy = state.policies_of(record).any(|(_, policy)| !policy.rules.schedules.is_empty());
-            (by_policy || !volume.snapshot_schedules.is_empty()).then_some((record, volume.created_ms))
+            state.schedules_of(record).next().map(|_| (record, volume.created_ms))
         }));
         // The next call goes on where this one has stopped.
         let _ = tokio::time::timeout(LOOKUP_TIMEOUT, self.find_newest_snapshots(&scheduled)).await;

@@ -114,10 +114,11 @@ impl Policies {
         for (name, policy) in state.policies().iter().filter(|(_, policy)| !policy.rules.schedules.is_empty())
         {
             let zone = calendar::zone(&policy.rules.time_zone);
-            let groups = self.groups(&state, declared.in_policy(policy));
+            let all = declared.in_policy(policy);
+            let (split, groups) = (declared.split(all.iter().flatten().copied()), self.groups(&state, all));
             for schedule in &policy.rules.schedules {
                 // Snapshots at the wrong hour are better than none.
-                let mut failure = zone.as_ref().err().map(ToMessage::to_message);
+                let mut failure = zone.as_ref().err().map(ToMessage::to_message).or(split.clone());
                 let zone = zone.as_ref().map_or(TimeZone::UTC, Clone::clone);
                 let (due_ms, next_ms) = calendar::due_times(schedule, &zone, now_ms());
                 let mark = schedule.mark(name);

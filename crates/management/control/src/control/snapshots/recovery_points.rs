@@ -120,12 +120,7 @@ impl Snapshots {
 
 /// For how long a snapshot stands for its volume: until the next one is due. That of a volume without a schedule has no such end.
 fn interval_seconds(state: &ControlState, volume: &VolumeRecord, snapshot: &SnapshotRecord) -> Option<u64> {
-    let of_policies = state
-        .policies_of(volume)
-        .flat_map(|(_, policy)| &policy.rules.schedules)
-        .map(|schedule| schedule.spacing());
-    let longest =
-        volume.snapshot_schedules.iter().chain(of_policies).map(|schedule| schedule.every_seconds).max();
+    let longest = state.schedules_of(volume).map(|(_, schedule)| schedule.spacing().every_seconds).max();
     match (snapshot.kind, snapshot.group.and_then(|mark| state.policy_schedule(mark)), &volume.replication) {
         (SnapshotKind::Schedule { every_seconds: seconds @ 1.. }, ..) => Some(seconds),
         (_, Some((_, schedule)), _) => Some(schedule.spacing().every_seconds),

@@ -2,7 +2,7 @@
 //!
 //! Each machine becomes one group by itself. Each promotion and switch gives the platform exactly the disks that it had.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -32,6 +32,17 @@ fn many_changing_platforms_keep_their_disks() {
     (3..23).for_each(live);
 }
 
+#[test]
+fn a_platform_that_is_lost_between_cuts_gets_the_disks_of_its_points() {
+    assert!((1..7).filter(|seed| lose(*seed)).count() > 1, "hardly any promotion has succeeded");
+}
+
+#[test]
+#[ignore = "make test-full"]
+fn many_changing_platforms_are_lost_between_cuts() {
+    (7..47).for_each(|seed| _ = lose(seed));
+}
+
 struct Platform {
     sites: Sites,
     random: SmallRng,
@@ -39,11 +50,7 @@ struct Platform {
 
 fn live(seed: u64) {
     println!("platform {seed}");
-    let mut platform = Platform { sites: Sites(paired(&[]).into()), random: SmallRng::seed_from_u64(seed) };
-    create(&platform.sites[Campus], "vm-9-a", 0);
-    protect(&platform.sites[Campus]);
-    run(&platform.sites[Campus], "policy set far --replicate-every 1m");
-    run(&platform.sites[Campus], "remote set dr --quota 1G");
+    let mut platform = Platform::protected(seed);
     let mut points = BTreeSet::new();
     for _ in 0..12 {
         platform.change_disks(Campus);
@@ -67,6 +74,66 @@ fn live(seed: u64) {
     platform.sites.stop();
 }
 
+/// Changes the disks faster than their cuts arrive, and loses the site. Each disk has the number of its last step in its first block.
+/// Returns whether the promotion has succeeded.
+fn lose(seed: u64) -> bool {
+    println!("platform {seed}");
+    let mut platform = Platform::protected(seed);
+    for (number, name) in (1..).zip(["vm-1-a", "vm-1-b", "vm-2-a"]) {
+        create(&platform.sites[Campus], name, number);
+    }
+    let mut layouts = vec![platform.stamp(0)];
+    platform.until_protected();
+    run(&platform.sites[Campus], "remote set dr --bandwidth 1Mbit");
+    for step in 1..platform.random.random_range(2..6) {
+        for name in platform.sites.names(Campus).iter().filter(|_| step == 1) {
+            (1..200).step_by(8).for_each(|block| _ = platform.sites.write(Campus, name, block, step));
+        }
+        platform.change_disks(Campus);
+        layouts.push(platform.stamp(step));
+        thread::sleep(Duration::from_millis(platform.random.random_range(0..8000)));
+    }
+    platform.sites.kill(Campus);
+    let promoted = platform
+        .sites
+        .attempt(Third, "--json replication promote --label platform=pve --confirm platform=pve");
+    let plan: Value = serde_json::from_slice(&promoted.stdout).unwrap_or_default();
+    let machines = plan["machines"].as_array().filter(|_| promoted.status.success());
+    for machine in machines.into_iter().flatten() {
+        let disks = machine["disks"].as_array().unwrap().iter().filter(|disk| disk["state"] == "promoted");
+        let found =
+            Layout::from_iter(disks.map(|disk| (text(disk, "source_wwid").to_owned(), place_of(disk))));
+        for (wwid, place @ (name, label)) in &found {
+            let data = platform.sites[Third].contents(name);
+            // A new disk may have been cut before its first number.
+            if data[..4096].iter().all(|byte| *byte == data[0]) {
+                let around = &layouts[usize::from(data[0])..layouts.len().min(usize::from(data[0]) + 2)];
+                let places = || around.iter().filter_map(|layout| layout.get(wwid));
+                assert!(
+                    places().any(|then| then.0 == place.0) && places().any(|then| then.1 == place.1),
+                    "{name}: {around:?}\n{plan}"
+                );
+                let is_partner = |other: &&String| {
+                    around.iter().all(|layout| layout.get(*other).is_some_and(|then| then.1 == *label))
+                };
+                assert!(
+                    around[0].keys().filter(is_partner).all(|other| found.contains_key(other)),
+                    "{name}: {around:?}\n{plan}"
+                );
+            }
+        }
+    }
+    platform.sites.stop();
+    machines.is_some()
+}
+
+/// Each disk's name and machine, by its WWID at the campus.
+type Layout = BTreeMap<String, (String, String)>;
+
+fn place_of(disk: &Value) -> (String, String) {
+    (text(disk, "name").to_owned(), text(&disk["labels"], "vm").to_owned())
+}
+
 /// The WWID of each replica, with the name of the recovery point that it shows.
 fn points_of(third: &Service) -> Vec<(String, String)> {
     let (volumes, snapshots) = (run(third, "volume list"), run(third, "snapshot list"));
@@ -80,6 +147,22 @@ fn points_of(third: &Service) -> Vec<(String, String)> {
 }
 
 impl Platform {
+    fn protected(seed: u64) -> Self {
+        let sites = Sites(paired(&[]).into());
+        create(&sites[Campus], "vm-9-a", 0);
+        protect(&sites[Campus]);
+        run(&sites[Campus], "policy set far --replicate-every 1m");
+        run(&sites[Campus], "remote set dr --quota 1G");
+        Self { sites, random: SmallRng::seed_from_u64(seed) }
+    }
+
+    /// Writes the number of a step to each disk.
+    fn stamp(&self, step: u8) -> Layout {
+        let disks = run(&self.sites[Campus], "volume list --label platform=pve");
+        disks.iter().for_each(|disk| _ = self.sites.write(Campus, text(disk, "name"), 0, step).unwrap());
+        disks.iter().map(|disk| (text(disk, "wwid").to_owned(), place_of(disk))).collect()
+    }
+
     /// Does one thing that a platform does, and writes to its disks.
     fn change_disks(&mut self, place: Place) {
         let [(name, machine), (other, other_machine)] = [(); 2].map(|()| {

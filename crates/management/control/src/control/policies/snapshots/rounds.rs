@@ -11,6 +11,7 @@ use super::{CLOCK_SLACK_MS, Group, Job, Policies, Turn};
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
+use gemel_message::message;
 use gemel_node::engine::VolumeSnapshot;
 use gemel_plan::snapshots::MAX_GROUP_VOLUMES;
 use gemel_rpc::management::{CreateSnapshotGroupRequest, Snapshot};
@@ -57,7 +58,12 @@ impl Policies {
             if tokio::time::timeout(WAIT.max(slack), self.is_to_lead(turn, round)).await == Ok(true)
                 && let Err(error) = self.take_together(turn, &round.groups, take_group).await
             {
-                tracing::debug!(%error, policy = %turn.policy, "cannot take all snapshots at one cut");
+                let message = message!("policy-round-failed", policy = turn.policy, error);
+                self.core.events.log_info(
+                    "policy-round-split",
+                    message,
+                    &[("policy", turn.policy.to_string())],
+                );
             }
         };
         round.tried.get_or_init(attempt).await;

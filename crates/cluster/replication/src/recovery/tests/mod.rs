@@ -1,5 +1,9 @@
 //! Catalogues, names and plans, on the control state of a third site.
 
+use gemel_cluster::state::format::{BASE_FORMAT, NEWEST_FORMAT};
+use gemel_cluster::state::manifest::Manifest;
+mod manifests;
+
 use super::*;
 use crate::catalog::Announcement;
 use crate::frame::{Intent, Offer};
@@ -19,6 +23,10 @@ struct Third(ControlState);
 impl Third {
     /// Has replicas, each with its identity, its name and its cut.
     fn with(replicas: &[(u8, &str, u32)]) -> Self {
+        Self::in_format(NEWEST_FORMAT, replicas)
+    }
+
+    fn in_format(format: u32, replicas: &[(u8, &str, u32)]) -> Self {
         let remote =
             Remote { key: KeyFingerprint(vec![1]), addresses: Vec::new(), policy: RemotePolicy::default() };
         let first = [
@@ -30,7 +38,8 @@ impl Third {
             Command::AddNode { name: "d".parse().unwrap() },
             Command::Replicate(ReplicationCommand::SetRemote(campus(), remote)),
         ];
-        let mut third = Self(ControlState::founded(first).unwrap());
+        let mut third = Self(ControlState::in_format(format));
+        first.into_iter().for_each(|command| third.apply(command));
         for (id, name, cut) in replicas.iter().copied() {
             let shown = ReceivedPoint {
                 name: String::new(),
@@ -93,6 +102,21 @@ impl Third {
         let changes = Announcement::decode(&json).unwrap().changes(&self.0, &campus(), unix_ms).unwrap();
         let expected = self.0.catalog(&campus()).digest;
         self.apply(CatalogCommand::Update { remote: campus(), expected, digest, changes, unix_ms }.into());
+    }
+
+    /// Shows a new cut on these replicas, whose identity is their number. Its id is also its time and its version.
+    fn arrive(&mut self, cut: u32, disks: &[(u8, &str)]) {
+        let version = Watermark { sequence: cut.into(), ..Watermark::default() };
+        let point = ReceivedPoint { name: String::new(), version, cut: Some(cut), unix_ms: cut.into() };
+        let mut members = BTreeMap::new();
+        for (id, entry) in announcement(disks, &[]).volumes {
+            let replica = ReplicaState { shown: Some(point.clone()), ..ReplicaState::default() };
+            self.change(id.0[0].into(), |own| own.role = ReplicationRole::Replica(replica));
+            members.insert(id, crate::manifest::member(VolumeId(id.0[0].into()), &point, entry));
+        }
+        let manifest =
+            Manifest { remote: campus(), since_unix_ms: cut.into(), until_unix_ms: None, disks: members };
+        self.apply(CatalogCommand::Manifest(manifest).into());
     }
 
     fn planned(&self, deleted_since_ms: Option<u64>) -> String {
@@ -361,8 +385,8 @@ fn a_new_disk_never_overwrites_an_accepted_namesake_whose_first_copy_was_lost() 
 }
 
 #[test]
-fn earlier_names_and_labels_outlast_a_flood_of_announcements() {
-    let mut third = Third::with(&[(1, "a0", 5), (2, "a1", 6)]);
+fn the_points_of_the_previous_release_keep_their_earlier_names_and_labels() {
+    let mut third = Third::in_format(BASE_FORMAT, &[(1, "a0", 5), (2, "a1", 6)]);
     third.learn(&[(1, "b0"), (2, "b1")], &[]);
     third.receive(&announcement(&[(1, "a0"), (2, "a1")], &[]), 1000);
     for unix_ms in 9000..9100 {
@@ -371,7 +395,9 @@ fn earlier_names_and_labels_outlast_a_flood_of_announcements() {
         third.receive(&all, unix_ms);
     }
     assert_eq!(third.planned(None), "a1#2 deleted");
-    assert_eq!(third.0.catalog(&campus()).history[&ClusterUuid([1; 16])].len(), 8);
+    third.apply(Command::RaiseFormat { format: NEWEST_FORMAT });
+    third.receive(&announcement(&[(1, "y0")], &[2]), 9200);
+    assert_eq!(third.0.catalog(&campus()).former_entries(ClusterUuid([1; 16])).count(), 8);
     let at = |unix_ms, may_mix_points| {
         third.plan_of(&Selection { catalog_at_ms: Some(unix_ms), may_mix_points, ..selection() })
     };
@@ -598,7 +624,7 @@ fn a_failback_tells_the_machines_that_return_from_those_of_the_third_site() {
     assert!(bystanders(&site).is_empty(), "nothing returns");
     for (unix_ms, is_earlier) in [(50, true), (0, false)] {
         let replica = site.0.replication(VolumeId(1)).unwrap().role.clone();
-        let last = Some(Cut { id: 1, unix_ms, size_bytes: 0, requests: 0, verifies: false });
+        let last = Some(Cut { id: 1, unix_ms, size_bytes: 0, requests: 0, verifies: false, digest: 0 });
         site.change(1, |replication| {
             replication.role = ReplicationRole::Source(SourceState { last, ..Default::default() })
         });
