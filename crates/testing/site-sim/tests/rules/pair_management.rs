@@ -156,12 +156,15 @@ fn a_node_whose_raft_log_has_stopped_does_not_call_a_served_volume_offline() {
     gemel_site_sim::set_failed(&Vec::from_iter(files.map(|file| file.unwrap().path().display().to_string())));
     pair.gemel("b", &["node", "room", "w", "cellar"]);
     wait_until("b serves", || pair.ask("b", &["volume", "show", "demo"])["primary"] == "b");
-    // Long enough for b to resync a, which changes the epoch again.
-    for _ in 0..30 {
+    wait_until("b has resynced a", || pair.ask("b", &["volume", "show", "demo"])["state"] == "in-sync");
+    for _ in 0..5 {
         std::thread::sleep(std::time::Duration::from_secs(2));
         let status: Value = serde_json::from_slice(&pair.gemel("a", &["status"]).stdout).unwrap();
-        assert_ne!(status["volumes"][0]["state"].as_str().unwrap(), "offline", "{status}");
-        println!("DEBUG {}", pair.ask("b", &["volume", "show", "demo"])["state"]);
+        let kinds = column(status["attention"].as_array().unwrap(), "kind");
+        assert!(
+            kinds.contains(&"no-vote".to_owned()) && !kinds.contains(&"not-served".to_owned()),
+            "{status}"
+        );
     }
     pair.demo.interrupt();
 }
