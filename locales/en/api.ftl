@@ -110,5 +110,6 @@ switch-direction-required = name the remote either with `to` or with `from`; `fo
 remote-objective-invalid = the objective must be longer than a minute
 accept-left-writes = the remote has never received the last writes in { $snapshots }. Keep these snapshots until you have checked them
 prune-never-sent = the remote has never received its data. If you do not need it, run `gemel volume delete { $volume }`
+prune-part-of-point = the last recovery point of its machine still has it. If you do not need it, run `gemel volume delete { $volume }`
 recovery-time-invalid = give one time in the past: it is now { $now }
 recovery-points-unknown = the recovery points of { $volume } cannot be listed, because it is not being served: see `gemel status`

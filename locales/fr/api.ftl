@@ -110,5 +110,6 @@ switch-direction-required = indiquez le site distant soit avec `to`, soit avec `
 remote-objective-invalid = l’objectif doit dépasser une minute
 accept-left-writes = le site distant n’a jamais reçu les dernières écritures dans { $snapshots }. Gardez ces instantanés jusqu’à les avoir vérifiés
 prune-never-sent = le site distant n’a jamais reçu ses données. Si vous n’en avez pas besoin, lancez `gemel volume delete { $volume }`
+prune-part-of-point = le dernier point de reprise de sa machine le contient encore. Si vous n’en avez pas besoin, lancez `gemel volume delete { $volume }`
 recovery-time-invalid = indiquez un seul instant passé : il est { $now }
 recovery-points-unknown = les points de restauration de { $volume } ne peuvent pas être listés, car il n’est pas servi : voir `gemel status`

@@ -141,7 +141,7 @@ pub(super) fn find(
         let is_identified =
             state.catalog_entry(replication).is_some() || replication.id == Some(state.volume_uuid(record));
         let is_another = is_by_label || is_identified && is_automatic(state, remote, offer);
-        !is_another
+        (!is_another || replication.replica().is_some_and(|replica| replica.is_open))
             && (record.name == offer.name
                 || is_free && has_received && replication.remote_volume == offer.source_name)
     };
@@ -218,6 +218,7 @@ pub(super) fn is_accepted(own: &Replication) -> bool {
     let is_untouched = |replica: &ReplicaState| {
         let shows_own_contents = replica.shown.as_ref().is_some_and(|shown| shown.cut.is_none());
         replica.has_unsaved_contents
+            || replica.is_open
             || shows_own_contents && replica.progress.is_none() && replica.received.is_none()
     };
     own.id.is_none() || own.replica().is_some_and(is_untouched)

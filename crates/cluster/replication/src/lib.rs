@@ -97,6 +97,7 @@ pub struct Replicator<S> {
     failed_groups: RefCell<Vec<grouping::FailedGroup>>,
     queued_swaps: RefCell<Vec<records::QueuedSwap>>,
     amounts: timeline::Amounts,
+    digests: RefCell<manifest::Digests>,
     switching: switch::Memory,
 }
 
@@ -108,6 +109,7 @@ impl<S: Site> Replicator<S> {
             started: runtime.now(),
             queued_swaps: RefCell::default(),
             amounts: timeline::Amounts::default(),
+            digests: RefCell::default(),
             site,
             runtime,
             second,

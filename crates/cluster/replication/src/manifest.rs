@@ -3,10 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
 
 use super::frame::{self, Point};
 use super::records::{Group, identity, record_in};
 use super::{Failure, Replicator, Site, Snapshot};
+use gemel_base::runtime::Instant;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::ControlState;
@@ -45,10 +47,37 @@ impl<S: Site> Replicator<S> {
     }
 }
 
+/// The digest that a cut of each group of sources would have, and since when.
+#[derive(Default)]
+pub(super) struct Digests(BTreeMap<(RemoteName, u64), (u64, Instant)>);
+
+impl Digests {
+    /// Returns those that have not changed for `quiet`, by remote and group. A platform changes a machine with several commands.
+    pub(super) fn settled(
+        &mut self,
+        state: &ControlState,
+        now: Instant,
+        quiet: Duration,
+    ) -> BTreeMap<(RemoteName, u64), u64> {
+        let mut present = BTreeMap::<_, u64>::new();
+        for (record, own) in
+            state.replications().filter(|(record, own)| own.source().is_some() && state.joins_cuts(record))
+        {
+            *present.entry((own.remote.clone(), own.group)).or_default() ^= digest(state, record);
+        }
+        let since = |key: &_, digest| {
+            self.0.get(key).filter(|(known, _)| *known == digest).map_or(now, |(_, since)| *since)
+        };
+        self.0 = present.iter().map(|(key, digest)| (key.clone(), (*digest, since(key, *digest)))).collect();
+        present.retain(|key, _| now.since(self.0[key].1) >= quiet);
+        present
+    }
+}
+
 /// A volume's share of the digest of its cut. A release that hashes differently only takes one more cut.
-pub(super) fn digest(state: &ControlState, record: &VolumeRecord) -> u64 {
+fn digest(state: &ControlState, record: &VolumeRecord) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (record.id.0, record.name.as_str(), &record.labels, &record.description).hash(&mut hasher);
+    (record.id.0, record.name.as_str(), &record.labels).hash(&mut hasher);
     if state.counts_revisions() { hasher.finish() } else { 0 }
 }
 
@@ -59,7 +88,8 @@ pub(super) fn received_entry(
     point: &Point,
 ) -> Result<Option<Box<Entry>>, Failure> {
     let announced = || Some(Box::new(state.catalog_entry(state.replication(volume)?)?.clone()));
-    match point.entry.clone().or_else(announced).filter(|_| state.counts_revisions()) {
+    let sent = point.entry.clone().filter(|entry| entry.text_bytes() <= MAX_ENTRY_BYTES);
+    match sent.or_else(announced).filter(|_| state.counts_revisions()) {
         Some(entry) if !entry.is_valid() => Err(frame::invalid()),
         entry => Ok(entry.map(|entry| Box::new(Entry { departure: None, is_unlisted: false, ..*entry }))),
     }
@@ -78,3 +108,6 @@ pub(super) fn ranges(state: &ControlState, volume: VolumeId) -> Vec<Points> {
     let members = state.manifests(remote).filter_map(|manifest: &Manifest| manifest.disks.get(id));
     members.filter(|member| member.volume == volume).filter_map(|member| member.points.clone()).collect()
 }
+
+/// The entries of the largest group then fit into one entry of the Raft log, as those of a catalogue do.
+const MAX_ENTRY_BYTES: usize = super::catalog::MAX_BYTES / frame::MAX_GROUP_VOLUMES;

@@ -224,7 +224,7 @@ impl<S: Site> Session<'_, S> {
             *snapshot == self.point.snapshot || mutant::is(Mutant::ProgressOfAnyCut)
         };
         let from = replica.progress.filter(is_same).map_or(0, |(_, through)| through.min(self.end()));
-        replica.progress = Some((self.point.snapshot, from));
+        (replica.progress, replica.is_open) = (Some((self.point.snapshot, from)), false);
         Ok((from, replica.is_suspect))
     }
 

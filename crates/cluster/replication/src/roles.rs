@@ -232,8 +232,8 @@ impl Settings {
         }
         (own.every_seconds, own.objective_seconds) = (every, objective);
         if let (ReplicationRole::Source(source), Some(is_paused)) = (&mut own.role, self.is_paused) {
+            source.is_requested = !is_paused && source.owes_request();
             source.is_paused = is_paused;
-            source.is_requested &= !is_paused;
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use futures::future::LocalBoxFuture;
 
 use super::admission::refused;
 use super::incoming::{copy_of, is_taking_copy, origin_of};
-use super::manifest;
+
 use super::points::cut_name;
 use super::records::{Group, cut_group, superseded};
 use super::switch::Switches;
@@ -152,7 +152,9 @@ impl<S: Site> Replicator<S> {
         workers.retain(|id, worker| worker.running.is_some() || is_served(*id));
         self.activities.retain(is_served);
         self.verifications.retain(is_served);
-        let (mut due, mut groups, wanted) = (Vec::new(), Summaries::new(), wanted_groups(state, now_ms));
+        let digests = self.digests.borrow_mut().settled(state, now, self.second * QUIET_SECONDS);
+        let (mut due, mut groups, wanted) =
+            (Vec::new(), Summaries::new(), wanted_groups(state, &digests, now_ms));
         let job = |id, pass, worker: &Worker| Due {
             id: JobKind::Replication.of(id, 0),
             pass,
@@ -285,6 +287,9 @@ impl<S: Site> Replicator<S> {
         let (id, source) = (record.id, own.source().ok_or_else(superseded)?);
         let cut = source.pending.ok_or_else(superseded)?;
         let offered = self.site.state(|state| cut_group(state, id))?;
+        if has_lost_volume(cut, offered.len()) {
+            return self.abandon(id, cut).await;
+        }
         let copy = self.site.state(|state| Some(copy_of(state, id)?.0.id));
         // The delays keep cuts from piling up if the next one fares no better.
         let (outcome, delay_seconds) = match self.send(record, (own, &offered), cut).await {
@@ -347,7 +352,8 @@ impl<S: Site> Replicator<S> {
         let (sizes, before) = self.site.state(members)?;
         let (id, unix_ms) = (self.runtime.random() as u32, self.now_ms());
         let (digest, entries) = self.site.state(|state| self.manifest(state, &own.remote, &before));
-        let cut = Cut { id, unix_ms, size_bytes: 0, requests: 0, verifies: false, digest };
+        let volumes = if digest == 0 { 0 } else { before.len() };
+        let cut = Cut { id, unix_ms, size_bytes: 0, requests: 0, verifies: false, digest, volumes };
         self.site.snapshot_group(&before.keys().copied().collect::<Vec<_>>(), &cut_name(cut)).await?;
         self.modify_cut(record.id, |state, group| {
             if members(state)?.0 != sizes {
@@ -464,17 +470,17 @@ type GroupKey<'s> = (&'s RemoteName, u64);
 
 /// The groups in which any volume needs a cut or has one pending. A volume that has just joined the cuts may be the only one. A group
 /// needs one as soon as its last manifest is outdated, or a promotion would bring back a deleted disk or a former name.
-fn wanted_groups(state: &ControlState, now_ms: u64) -> BTreeSet<GroupKey<'_>> {
-    let mut digests = BTreeMap::<_, u64>::new();
-    for (record, own) in
-        state.replications().filter(|(record, own)| own.source().is_some() && state.joins_cuts(record))
-    {
-        *digests.entry((&own.remote, own.group)).or_default() ^= manifest::digest(state, record);
-    }
+fn wanted_groups<'s>(
+    state: &'s ControlState,
+    digests: &BTreeMap<(RemoteName, u64), u64>,
+    now_ms: u64,
+) -> BTreeSet<GroupKey<'s>> {
     let is_wanted = |record: &VolumeRecord, replication: &Replication| {
         let is_due = |last: Cut| {
             !state.is_closed_by_switch(record.id)
-                && (digests.get(&(&replication.remote, replication.group)) != Some(&last.digest)
+                && (digests
+                    .get(&(replication.remote.clone(), replication.group))
+                    .is_some_and(|digest| *digest != last.digest)
                     || !(last.unix_ms..last.unix_ms + replication.every_seconds * 1000).contains(&now_ms))
         };
         replication.source().is_some_and(|source| {
@@ -516,7 +522,8 @@ fn next_work(
             state.replication_group(own).filter(|(member, _)| state.joins_cuts(member)).collect();
         let members = || group.iter().filter_map(|(_, member)| member.source());
         let cut_of = |source: &SourceState| source.pending.map(|cut| cut.id);
-        let is_mixed = members().any(|member| cut_of(member) != cut_of(source));
+        let is_mixed = members().any(|member| cut_of(member) != cut_of(source))
+            || source.pending.is_some_and(|cut| has_lost_volume(cut, group.len()));
         (group.first().map(|(first, _)| first.id), is_mixed || members().all(|member| member.is_sent))
     });
     if is_unsettled {
@@ -528,10 +535,11 @@ fn next_work(
     }
 }
 
-/// Completes the pending cut once all volumes are sent. Abandons it if it lacks a volume, such as an undeleted one.
+/// Completes the pending cut once all volumes are sent. Abandons it if the group has gained or lost a volume.
 fn settle(group: &mut Group) {
-    let cuts: Vec<_> = sources(group).map(|(_, source)| source.pending.map(|cut| cut.id)).collect();
-    let is_whole = cuts.windows(2).all(|pair| pair[0] == pair[1]);
+    let cuts: Vec<_> = sources(group).map(|(_, source)| source.pending).collect();
+    let is_whole = cuts.windows(2).all(|pair| pair[0].map(|cut| cut.id) == pair[1].map(|cut| cut.id))
+        && !cuts.iter().flatten().any(|cut| has_lost_volume(*cut, cuts.len()));
     if is_whole && !sources(group).all(|(_, source)| source.is_sent) {
         return;
     }
@@ -546,6 +554,11 @@ fn settle(group: &mut Group) {
     }
 }
 
+/// Such a cut must not arrive: the volume may have had data that hosts have moved to the others since.
+fn has_lost_volume(cut: Cut, volumes: usize) -> bool {
+    volumes < cut.volumes
+}
+
 fn sources(group: &mut Group) -> impl Iterator<Item = (VolumeId, &mut SourceState)> {
     group.iter_mut().filter_map(|(id, replication)| match &mut replication.role {
         ReplicationRole::Source(source) => Some((*id, source)),
@@ -554,6 +567,8 @@ fn sources(group: &mut Group) -> impl Iterator<Item = (VolumeId, &mut SourceStat
 }
 
 const CHECK_SECONDS: u32 = 60;
+/// How long a group has to stay as it is before a change of its volumes gets a cut.
+const QUIET_SECONDS: u32 = 5;
 /// How long a source may fail to reach its remote before that is an alert, whatever the objective.
 const OVERDUE_SECONDS: u32 = 300;
 /// The longest delay before a step is retried after a transient failure.

@@ -97,7 +97,9 @@ impl Named {
 pub(crate) async fn wait(name: &str, client: &mut Client, output: Output) -> Result<(), CliError> {
     let (mut bar, mut seen_at) = (Bar::default(), None::<Instant>);
     let job = loop {
-        match client.get_job(bar.request(name)).await {
+        // Its volume may have been renamed.
+        let current = bar.shown.as_ref().map_or(name, |shown| &shown.name);
+        match client.get_job(bar.request(current)).await {
             Ok(job) => match bar.draw(job.into_inner())? {
                 job if ["done", "cancelled", "failed"].contains(&job.state.as_str()) => break job,
                 _ => seen_at = Some(Instant::now()),

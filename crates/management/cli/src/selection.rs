@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tonic::Code;
+
 use super::client::Client;
 use super::commands::Output;
 use super::error::CliError;
@@ -88,15 +90,26 @@ pub async fn together<C: Joinable>(
     let mut parts = BTreeMap::<_, Vec<_>>::new();
     if names.len() > MAX_SINGLE_CALLS {
         let listed = client.list_volumes(ListVolumesRequest::default()).await?.into_inner().volumes;
-        let mut primaries =
-            BTreeMap::from_iter(listed.into_iter().map(|volume| (volume.name, volume.primary)));
-        names.iter().for_each(|name| parts.entry(primaries.remove(name)).or_default().push(name.clone()));
+        let primaries = BTreeMap::from_iter(listed.into_iter().map(|volume| (volume.name, volume.primary)));
+        // A snapshot may follow after `@`.
+        let primary = |name: &str| primaries.get(name.split('@').next()?).cloned();
+        names.iter().for_each(|name| parts.entry(primary(name)).or_default().push(name.clone()));
     }
     let (mut due, mut done) = (Vec::from_iter(parts.values().map(Vec::as_slice)), BTreeSet::new());
     while let Some(part) = due.pop() {
         let joined = ChangeVolumesRequest::join(&Vec::from_iter(part.iter().cloned().map(&request)));
-        match print_plan(output, client.change_volumes(joined).await.map_err(CliError::from)) {
+        let answered = match client.change_volumes(joined).await {
+            Err(status) if gemel_rpc::error::is_after_commit(&status) => return Err(status.into()),
+            Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) => continue,
+            answered => answered.map_err(CliError::from),
+        };
+        match print_plan(output, answered) {
             Ok(answer) => {
+                answer
+                    .get_ref()
+                    .warnings
+                    .iter()
+                    .for_each(|warning| terminal::notice(&format!("warning: {warning}")));
                 part.iter()
                     .zip(answer.get_ref().split::<C>()?)
                     .try_for_each(|(name, response)| report(name, response))?;

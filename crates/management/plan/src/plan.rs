@@ -90,8 +90,8 @@ pub struct Plan {
     consequences: Vec<Consequence>,
     /// Losses that stop it, whatever its purpose.
     objections: Vec<Consequence>,
-    /// The refusal for one of the consequences, in place of the usual one.
-    objection: Option<Message>,
+    /// The refusals for some of the consequences, in place of the usual one.
+    refusals: Vec<Message>,
 }
 
 /// The node that makes a plan.
@@ -157,7 +157,7 @@ impl Plan {
             warnings: Vec::new(),
             consequences: Vec::new(),
             objections: Vec::new(),
-            objection: None,
+            refusals: Vec::new(),
         }
     }
 
@@ -266,7 +266,9 @@ impl Plan {
     /// Adds a loss that the model does not find, with the refusal for a caller who has not accepted it.
     pub(crate) fn object(&mut self, loss: Consequence, refusal: Message) {
         self.consequences.push(loss);
-        self.objection = Some(refusal);
+        if self.refusals.last() != Some(&refusal) {
+            self.refusals.push(refusal);
+        }
     }
 
     /// Adds the loss of data that the facts do not list.
@@ -433,10 +435,10 @@ impl Plan {
         if losses.is_empty() || self.caller.accepts_loss {
             return Ok(());
         }
-        let losses = named_losses(losses);
-        Err(Refusal::Impossible(
-            self.objection.clone().unwrap_or_else(|| message!("change-would-lose", losses)),
-        ))
+        Err(Refusal::Impossible(match &self.refusals[..] {
+            [only] => only.clone(),
+            _ => message!("change-would-lose", losses = named_losses(losses)),
+        }))
     }
 
     /// The warnings of the reply, with the consequences that the call was not asked for.

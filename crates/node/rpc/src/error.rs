@@ -32,6 +32,18 @@ pub fn message(status: &Status) -> Message {
     text::decode(status.message(), &bytes.and_then(|bytes| Text::decode(bytes).ok()))
 }
 
+/// Marks the error of a call whose plan has been committed, so that it is not repeated in parts.
+pub fn after_commit(mut status: Status) -> Status {
+    status.metadata_mut().insert(COMMITTED_KEY, tonic::metadata::MetadataValue::from_static("true"));
+    status
+}
+
+pub fn is_after_commit(status: &Status) -> bool {
+    status.metadata().contains_key(COMMITTED_KEY)
+}
+
+const COMMITTED_KEY: &str = "gemel-committed";
+
 /// The stable code of a status. One from the transport has only its category, such as `not-found`.
 pub fn code(status: &Status) -> &str {
     let code = status.metadata().get(CODE_KEY).and_then(|code| code.to_str().ok());

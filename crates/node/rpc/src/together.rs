@@ -70,7 +70,7 @@ impl ChangeVolumesRequest {
 
 impl ChangeVolumesResponse {
     pub fn join<C: Joinable>(responses: &[C::Response]) -> Self {
-        Self { responses: responses.iter().map(Message::encode_to_vec).collect() }
+        Self { responses: responses.iter().map(Message::encode_to_vec).collect(), warnings: Vec::new() }
     }
 
     /// # Errors

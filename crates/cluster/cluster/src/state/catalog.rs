@@ -239,7 +239,8 @@ impl Entry {
             })
     }
 
-    pub(super) fn text_bytes(&self) -> usize {
+    /// The size of its name, labels and other texts.
+    pub fn text_bytes(&self) -> usize {
         let labels: usize = self.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
         labels + self.name.as_str().len() + self.description.len() + self.machine.len()
     }

@@ -65,6 +65,7 @@ impl ControlState {
         if format <= self.format.0 {
             return Outcome::Unchanged;
         }
+        self.end_catalog_history(format);
         self.format.0 = format;
         Outcome::Changed
     }

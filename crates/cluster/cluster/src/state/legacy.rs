@@ -157,6 +157,21 @@ impl ControlState {
             && matches!(command, Command::RenameVolume { new_name, .. } if self.deleted_volume(new_name).is_some())
     }
 
+    /// When the format is raised to one with manifests, keeps the entries that describe the last points without one.
+    pub(super) fn end_catalog_history(&mut self, format: u32) {
+        if !self.predates(Rule::Manifests) || format < Rule::Manifests.first_format() {
+            return;
+        }
+        let replicas = self.replications().filter(|(_, own)| own.is_read_only());
+        for (remote, id, entry) in Vec::from_iter(
+            replicas
+                .filter_map(|(_, own)| Some((own.remote.clone(), own.id?, self.catalog_entry(own)?.clone()))),
+        ) {
+            let catalog = std::sync::Arc::make_mut(self.catalogs.entry(remote).or_default());
+            catalog.history.entry(id).or_default().push((u64::MAX, entry));
+        }
+    }
+
     /// Whether the state's format is older than a rule.
     pub(super) fn predates(&self, rule: Rule) -> bool {
         self.format.0 < rule.first_format()

@@ -40,7 +40,20 @@ pub struct Member {
 /// The versions of the first and the last recovery point.
 pub type Points = std::ops::RangeInclusive<Watermark>;
 
+impl Member {
+    /// Whether a volume's snapshot with this version is one of its points.
+    pub fn has(&self, volume: VolumeId, version: Watermark) -> bool {
+        self.volume == volume && self.points.as_ref().is_some_and(|points| points.contains(&version))
+    }
+}
+
 impl Manifest {
+    /// The members that are one machine with this one. An administrator's group may have several machines.
+    pub fn machine_of(&self, id: ClusterUuid) -> impl Iterator<Item = (&ClusterUuid, &Member)> {
+        let own = self.disks.get(&id).map(|own| (&own.entry.machine, &own.entry.policy));
+        self.disks.iter().filter(move |(_, other)| Some((&other.entry.machine, &other.entry.policy)) == own)
+    }
+
     /// Whether the cut of `next` differs from this one's only in its data.
     fn is_continued_by(&self, next: &Self) -> bool {
         let is_next = |own: &Member, next: &Member| {
@@ -61,6 +74,20 @@ impl ControlState {
     /// A remote's manifests, oldest first.
     pub fn manifests<'a>(&'a self, remote: &RemoteName) -> impl Iterator<Item = &'a Manifest> {
         self.manifests.values().map(Arc::as_ref).filter(move |manifest| manifest.remote == *remote)
+    }
+
+    /// The disks of the machine in a volume's recovery point, if that has a manifest.
+    pub fn machine_in_point(
+        &self,
+        volume: VolumeId,
+        version: Watermark,
+    ) -> Option<impl Iterator<Item = &Member>> {
+        let id = self.replication(volume)?.id?;
+        let manifest = self
+            .manifests
+            .values()
+            .rfind(|manifest| manifest.disks.get(&id).is_some_and(|own| own.has(volume, version)))?;
+        Some(manifest.machine_of(id).map(|(_, member)| member))
     }
 
     pub(super) fn add_manifest(&mut self, new: Manifest) -> Outcome {
@@ -85,7 +112,13 @@ impl ControlState {
         let (remote, number) =
             (new.remote.clone(), self.manifests.keys().next_back().map_or(0, |last| last + 1));
         self.manifests.insert(number, Arc::new(new));
-        while self.manifests(&remote).map(Manifest::bytes).sum::<usize>() > MAX_BYTES {
+        while self
+            .manifests(&remote)
+            .filter(|manifest| manifest.until_unix_ms.is_some())
+            .map(Manifest::bytes)
+            .sum::<usize>()
+            > MAX_BYTES
+        {
             let of_remote = self.manifests.iter().rev().filter(|(_, manifest)| manifest.remote == remote);
             let lives = of_remote.filter_map(|(number, manifest)| {
                 Some((*number, manifest.until_unix_ms?.saturating_sub(manifest.since_unix_ms)))
@@ -119,7 +152,7 @@ impl ControlState {
     }
 }
 
-/// Of one remote's manifests. The newest of each disk stays in any case.
+/// Of one remote's manifests that later ones have replaced.
 const MAX_BYTES: usize = 8 << 20;
 /// About what a member takes beside its texts.
 const MEMBER_BYTES: usize = 300;

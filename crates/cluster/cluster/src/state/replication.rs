@@ -81,6 +81,13 @@ pub struct SourceState {
     pub entry: Option<Box<Entry>>,
 }
 
+impl SourceState {
+    /// Whether a requested transfer has not arrived yet, also if a pause has suspended it.
+    pub fn owes_request(&self) -> bool {
+        self.is_requested || self.is_paused && self.requests > self.last.map_or(0, |cut| cut.requests)
+    }
+}
+
 /// Whether a source is still the copy in use. Only a start of its whole site puts that in question, so a remote alone cannot stop
 /// hosts that are running.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,6 +124,9 @@ pub struct Cut {
     /// A digest of its volumes, with their names and labels. Zero before format 24.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub digest: u64,
+    /// The number of its volumes. Zero before format 24.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub volumes: usize,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,6 +145,9 @@ pub struct ReplicaState {
     pub entry: Option<Box<Entry>>,
     /// The recovery point that hosts read.
     pub shown: Option<ReceivedPoint>,
+    /// Whether it has been accepted again since its last transfer, so that a new source may send to it. Since format 24.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub is_open: bool,
 }
 
 /// A recovery point of a replica.
@@ -207,7 +220,8 @@ impl Replication {
         let is_new = |source: &SourceState| {
             !source.standing.is_current() || source.pending.is_some_and(|cut| cut.digest != 0)
         };
-        self.source().is_some_and(is_new) || self.replica().is_some_and(|replica| replica.entry.is_some())
+        self.source().is_some_and(is_new)
+            || self.replica().is_some_and(|replica| replica.entry.is_some() || replica.is_open)
     }
 
     /// Whether the two volumes are replicated at one cut.

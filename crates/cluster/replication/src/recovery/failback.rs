@@ -140,7 +140,7 @@ pub fn accept_selection(
         return Err(FailureKind::NotFound.because(message!("recovery-nothing-to-accept", label, remote)));
     }
     let writable = accepted.iter().copied().filter(|id| !state.is_replica(*id));
-    accept(draft, writable.collect(), remote, automatic_number).map(|()| accepted.into_iter().collect())
+    accept(draft, writable.collect(), remote, true).map(|()| accepted.into_iter().collect())
 }
 
 /// Makes a volume the replica of its counterpart at the remote, or of whichever volume the remote offers under its name. Only what
@@ -153,30 +153,38 @@ pub fn accept_volume(draft: &mut dyn Draft, volume: &VolumeName, remote: &Remote
     if is_promoting(&draft.state(), id) {
         return Err(FailureKind::Stale.because(message!("replica-promoting", volume)));
     }
-    accept(draft, [id].into(), remote, |random| random)
+    accept(draft, [id].into(), remote, false)
 }
 
-/// Makes volumes replicas, each in a group of its own, whose number `group` makes of a random one.
+/// Makes volumes replicas. Those of a group stay one, for the case that this is undone. Its number tells whether a label has chosen them.
 fn accept(
     draft: &mut dyn Draft,
     volumes: BTreeSet<VolumeId>,
     remote: &RemoteName,
-    group: fn(u64) -> u64,
+    is_by_label: bool,
 ) -> Result<(), Failure> {
     let (state, mut swap) = (draft.state(), BTreeMap::new());
     draft.check_unused(volumes.iter().copied().filter(|id| !state.is_replica(*id)).collect())?;
     for id in volumes {
         let (record, known) = find_by_id(&state, id)?;
-        let new = roles::new_record(draft, record, remote);
-        let (group, since_unix_ms) = (group(new.group), new.since_unix_ms);
-        let mut own =
-            Replication { remote: remote.clone(), group, since_unix_ms, ..known.cloned().unwrap_or(new) };
-        if own.is_read_only() {
-            // Without an identity, it is open to a new source.
-            own.id = own.id.filter(|_| is_accepted(&own));
-        } else {
-            roles::make_replica(&mut own, since_unix_ms);
+        let (mut own, now_ms) =
+            (known.cloned().unwrap_or_else(|| roles::new_record(draft, record, remote)), draft.now_ms());
+        own.group = match (is_by_label, is_automatic(own.group)) {
+            (true, false) => automatic_number(own.group),
+            (false, true) => !own.group,
+            _ => own.group,
+        };
+        let is_kept = is_accepted(&own);
+        match &mut own.role {
+            ReplicationRole::Replica(_) if is_kept => {}
+            ReplicationRole::Replica(replica) if state.counts_revisions() && own.remote == *remote => {
+                replica.is_open = true
+            }
+            // Without an identity, it is open to a new source too.
+            ReplicationRole::Replica(_) => own.id = None,
+            _ => roles::make_replica(&mut own, now_ms),
         }
+        (own.remote, own.since_unix_ms) = (remote.clone(), now_ms);
         inherit_limits(draft, record, remote)?;
         swap.insert(id, (known.map(|known| known.revision), Some(own)));
     }

@@ -16,7 +16,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::points::{Descriptions, choose_point};
+use self::points::Descriptions;
+pub use self::points::points_by_machine;
 use super::catalog::entry_of;
 use super::incoming::{awaited_copy, is_taking_copy, origin_of};
 use super::records::by_identity;
@@ -53,6 +54,8 @@ pub struct Selection {
     pub volumes: Option<BTreeSet<VolumeId>>,
     /// Takes the disks as their source has them now, in place of the manifests. A switch has proved that the data is the same.
     pub is_current: bool,
+    /// Only the machines that have this disk, or its cut.
+    pub with_disk: Option<ClusterUuid>,
 }
 
 /// What a promotion would do.
@@ -133,21 +136,28 @@ impl Selection {
         labels.get(&self.key) == Some(&self.value)
     }
 
-    /// Adds the disks that have had the label at any recorded time. An intruder may have removed it.
+    /// Adds the disks that have had the label at any recorded time, and the rest of their machines. An intruder may have removed it.
     #[must_use]
     pub fn with_former_disks(self, state: &ControlState) -> Self {
-        let mut remotes = BTreeMap::new();
-        let former = state.replications().filter_map(|(_, own)| {
+        let (mut remotes, mut only) =
+            (BTreeMap::new(), BTreeSet::from_iter(plan(state, &self).disks().filter_map(|disk| disk.id)));
+        for (_, own) in state.replications().filter(|(_, own)| own.is_read_only()) {
             let described =
                 remotes.entry(&own.remote).or_insert_with(|| Descriptions::of(state, &own.remote));
-            own.id.filter(|id| {
-                own.is_read_only() && described.all(*id).any(|entry| self.matches(&entry.labels))
-            })
-        });
-        Self {
-            only: Some(plan(state, &self).disks().filter_map(|disk| disk.id).chain(former).collect()),
-            ..self
+            only.extend(own.id.filter(|id| described.all(*id).any(|entry| self.matches(&entry.labels))));
         }
+        for manifest in remotes.into_keys().flat_map(|remote| state.manifests(remote)) {
+            let labelled = manifest.disks.values().filter(|member| self.matches(&member.entry.labels));
+            let machines = BTreeSet::from_iter(labelled.map(|member| &member.entry.machine));
+            only.extend(
+                manifest
+                    .disks
+                    .iter()
+                    .filter(|(_, member)| machines.contains(&member.entry.machine))
+                    .map(|(id, _)| *id),
+            );
+        }
+        Self { only: Some(only), ..self }
     }
 
     /// The failure if it selects nothing.
@@ -176,6 +186,12 @@ impl Plan {
     /// The disks of all machines.
     pub fn disks(&self) -> impl Iterator<Item = &Disk> {
         self.machines.iter().flat_map(|machine| &machine.disks)
+    }
+}
+
+impl Disk {
+    fn cut(&self) -> Option<u32> {
+        self.point.as_ref()?.1.cut
     }
 }
 
@@ -288,7 +304,7 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
         for disk in disks {
             machines.entry((disk.entry.machine.clone(), disk.entry.policy.clone())).or_default().push(disk);
         }
-        let (mut planned, mut cuts) = (Vec::new(), BTreeMap::new());
+        let (mut planned, mut cuts) = (Vec::new(), Vec::new());
         for ((name, _), mut disks) in machines {
             if selection.only.is_none()
                 && selection.volumes.is_none()
@@ -296,13 +312,20 @@ fn plan_as_is(state: &ControlState, selection: &Selection) -> Plan {
             {
                 disks.retain(|disk| selection.matches(&disk.entry.labels));
             }
-            described.go_back(&mut disks, selection);
-            let chosen = choose_point(&mut disks, selection.may_mix_points);
-            cuts.extend(chosen.map(|(cut, _)| (cut, planned.len())));
+            let chosen = described.choose(&mut disks, selection);
+            cuts.push(chosen.map(|(cut, _)| cut));
             let point_unix_ms = chosen.map(|(_, unix_ms)| unix_ms);
             planned.push(Machine { remote: remote.clone(), name, point_unix_ms, disks });
         }
         described.add_departed(&mut planned, &cuts, selection);
+        if let Some(id) = selection.with_disk {
+            let named =
+                planned.iter().position(|machine| machine.disks.iter().any(|disk| disk.id == Some(id)));
+            let mut kept = cuts.iter().enumerate().map(|(index, cut)| {
+                named.is_some_and(|named| index == named || cut.is_some() && *cut == cuts[named])
+            });
+            planned.retain(|_| kept.next() == Some(true));
+        }
         for machine in &mut planned {
             described.add_missing(state, machine, selection);
             machine.disks.sort_by(|one, other| one.entry.name.cmp(&other.entry.name));
@@ -384,19 +407,21 @@ fn disk_of(
         cut: Some(cut.id),
         unix_ms: own.since_unix_ms,
     });
-    let point = point_of(record.id)
+    let newest = point_of(record.id)
         .or_else(|| copy.and_then(point_of))
         .or(handed_over.map(|point| (record.id, point)));
-    let known = own.id.and_then(|id| match selection.catalog_at_ms {
-        Some(at_ms) => described.at(id, at_ms),
-        None => {
-            let in_point = point
-                .as_ref()
-                .filter(|_| !selection.is_current)
-                .and_then(|point| described.in_point(id, point));
-            in_point.or_else(|| state.catalog_entry(own).cloned())
-        }
-    });
+    let earlier = described
+        .arrived(own.id, record.id, selection)
+        .last()
+        .map(|arrival| (record.id, arrival.point.clone()));
+    let is_sent = own.source().is_some() && copy.is_none();
+    let point = if selection.timelines.is_some() && !is_sent { earlier } else { newest };
+    let known = match own.id {
+        _ if is_sent => state.catalog_entry(own).cloned(),
+        id => id.and_then(|id| {
+            described.entry(id, point.as_ref(), own.role == ReplicationRole::Promoted, selection)
+        }),
+    };
     let known = known.as_ref();
     let departure = known.and_then(|entry| entry.departure);
     let is_regarded = |ms: u64| selection.deleted_since_ms.is_none_or(|since| ms < since);
@@ -426,7 +451,7 @@ fn disk_of(
         (_, Some((Departure::Deleted, _))) => DiskState::Deleted,
         (_, Some((Departure::Stopped, _))) => DiskState::Stopped,
         _ if point.is_some() => DiskState::Ready,
-        _ if has_own_contents(own) => DiskState::NotSent,
+        _ if has_own_contents(own) && selection.timelines.is_none() => DiskState::NotSent,
         _ => DiskState::NoPoint,
     };
     // It stays here after a failback, and would keep the rest of its machine from ever being promoted.

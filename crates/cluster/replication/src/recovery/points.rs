@@ -1,16 +1,21 @@
-//! Which recovery point each machine gets, and which disks that point has.
+//! Which recovery point each disk and each machine gets, and which disks that point has.
 //!
-//! A point that has no manifest, as from 1.1.0, has the disks that have arrived with its cut, as the catalogue describes them.
+//! A disk is what the manifest of its last point says. The disks that are then one machine get one cut. A point that has no manifest, as
+//! from 1.1.0, has the disks that have arrived with its cut, as the catalogue describes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Disk, DiskState, Machine, Selection};
+use super::{Disk, DiskState, Machine, Plan, Selection};
+use crate::timeline::{Arrival, Timelines};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::RemoteName;
 use gemel_cluster::state::catalog::{Catalog, Entry};
-use gemel_cluster::state::manifest::{Manifest, Member};
+use gemel_cluster::state::manifest::Manifest;
 use gemel_cluster::state::replication::ReceivedPoint;
 use gemel_cluster::state::{ClusterUuid, ControlState};
+
+/// A recovery point, and the volume that has it.
+pub(super) type Point = (VolumeId, ReceivedPoint);
 
 /// What one remote has said about its disks: now, and with each cut.
 pub(super) struct Descriptions<'a> {
@@ -28,25 +33,30 @@ impl<'a> Descriptions<'a> {
         Self { catalog: state.catalog(remote), manifests }
     }
 
-    /// A disk as it was in a recovery point. Whether it has left since is as of now.
-    pub(super) fn in_point(&self, id: ClusterUuid, point: &(VolumeId, ReceivedPoint)) -> Option<Entry> {
-        let (departure, is_unlisted) =
-            self.catalog.entries.get(&id).map(|now| (now.departure, now.is_unlisted)).unwrap_or_default();
-        Some(Entry { departure, is_unlisted, ..self.manifest_of(id, point)?.disks[&id].entry.clone() })
+    /// A disk as the selection takes it, if this is its last point. One that is promoted has none, and stays in the machine of its last.
+    pub(super) fn entry(
+        &self,
+        id: ClusterUuid,
+        point: Option<&Point>,
+        is_promoted: bool,
+        selection: &Selection,
+    ) -> Option<Entry> {
+        let manifest = match (point, selection.catalog_at_ms) {
+            _ if selection.is_current => None,
+            (_, Some(at_ms)) if selection.timelines.is_none() || point.is_none() => {
+                return self.at(id, at_ms);
+            }
+            (Some(point), _) => self.manifest_of(id, point),
+            (None, _) => self.with(id).next_back().filter(|_| is_promoted),
+        };
+        self.as_of(id, manifest, selection.catalog_at_ms)
     }
 
-    /// A disk as it was in the last cut that had arrived by this time, or else in its first.
+    /// A disk as it was in the last cut that had arrived by this time.
     pub(super) fn at(&self, id: ClusterUuid, unix_ms: u64) -> Option<Entry> {
-        let (arrived, now) = (self.manifest_at(id, unix_ms), self.catalog.entries.get(&id));
-        if let Some((_, entry)) =
-            self.catalog.former_entries(id).find(|(until_ms, _)| arrived.is_none() && unix_ms < *until_ms)
-        {
-            return Some(entry.clone());
-        }
-        let entry =
-            arrived.or_else(|| self.with(id).next()).map(|manifest| &manifest.disks[&id].entry).or(now)?;
-        let departure = now.and_then(|now| now.departure).filter(|(_, ms)| *ms <= unix_ms);
-        Some(Entry { departure, ..entry.clone() })
+        let arrived = self.with(id).rfind(|manifest| manifest.since_unix_ms <= unix_ms);
+        let first = || self.with(id).next().filter(|_| self.catalog.former_entries(id).next().is_none());
+        self.as_of(id, arrived.or_else(first), Some(unix_ms))
     }
 
     /// Each earlier description of a disk.
@@ -55,61 +65,100 @@ impl<'a> Descriptions<'a> {
         former.chain(self.with(id).map(move |manifest| &manifest.disks[&id].entry))
     }
 
-    /// Gives a machine's disks the newest cut that all had by the selected time. Without one, each gets its own last point.
+    /// A disk's points that had arrived by the selected time, oldest first. The last does not count if its cut was still incomplete.
     ///
     /// The time of arrival counts, because an intruder can backdate a point.
-    pub(super) fn go_back(&self, disks: &mut [Disk], selection: &Selection) {
+    pub(super) fn arrived<'s>(
+        &self,
+        id: Option<ClusterUuid>,
+        volume: VolumeId,
+        selection: &'s Selection,
+    ) -> &'s [Arrival] {
         let Some((timelines, at_ms)) = selection.timelines.as_ref().zip(selection.catalog_at_ms) else {
-            return;
+            return &[];
         };
-        let earlier = |disk: &Disk| {
-            let all = disk.volume.and_then(|id| timelines.get(&id)).into_iter().flatten();
-            Vec::from_iter(all.take_while(|arrival| arrival.unix_ms <= at_ms).map(|arrival| &arrival.point))
+        let divided = |volume| {
+            let all = timelines.get(&volume).map_or(&[][..], Vec::as_slice);
+            all.split_at(all.partition_point(|arrival| arrival.unix_ms <= at_ms))
         };
-        let mut wanted = Vec::from_iter(
-            disks.iter_mut().filter(|disk| matches!(disk.state, DiskState::Ready | DiskState::NotSent)),
-        );
-        // A disk that has left the machine's cuts does not hold the others back.
-        let joined_ms = |disk: &Disk| Some(self.manifest_at(disk.id?, at_ms)?.since_unix_ms);
-        let newest_ms = wanted.iter().filter_map(|disk| joined_ms(disk)).max();
-        let members = wanted.iter().filter(|disk| joined_ms(disk) == newest_ms);
-        let all = Vec::from_iter(members.map(|disk| earlier(disk)).filter(|points| !points.is_empty()));
-        let cuts = Vec::from_iter(
-            all.iter().map(|points| BTreeSet::from_iter(points.iter().map(|point| point.cut))),
-        );
-        let common = all
-            .iter()
-            .take(1)
-            .flatten()
-            .map(|point| point.cut)
-            .rfind(|cut| cuts.iter().all(|of_disk| of_disk.contains(cut)));
-        for disk in &mut wanted {
-            let point = earlier(disk).into_iter().max_by_key(|point| Some(point.cut) == common);
-            disk.state = if point.is_some() { DiskState::Ready } else { DiskState::NoPoint };
-            self.set_point(disk, disk.volume.zip(point.cloned()), selection);
+        let (earlier, _) = divided(volume);
+        let Some((last, rest)) = earlier.split_last() else { return earlier };
+        let is_awaited = |volume| {
+            let ((earlier, later), is_it) =
+                (divided(volume), |arrival: &Arrival| arrival.point.cut == last.point.cut);
+            later.first().is_some_and(is_it) && !earlier.last().is_some_and(is_it)
+        };
+        let manifest = id.and_then(|id| self.manifest_of(id, &(volume, last.point.clone())));
+        if manifest.is_some_and(|manifest| manifest.disks.values().any(|member| is_awaited(member.volume))) {
+            rest
+        } else {
+            earlier
         }
     }
 
-    /// Gives each machine the disks of its cut that the source has deleted or stopped since. `cuts` has the index of each chosen cut's
-    /// machine.
-    pub(super) fn add_departed(
-        &self,
-        machines: &mut [Machine],
-        cuts: &BTreeMap<u32, usize>,
-        selection: &Selection,
-    ) {
+    /// Gives a machine's disks one cut, and returns it with its time.
+    pub(super) fn choose(&self, disks: &mut Vec<Disk>, selection: &Selection) -> Option<(u32, u64)> {
+        self.go_back(disks, selection);
+        let has_begun = disks.iter().any(|disk| disk.state.has_begun());
+        // The source has replaced all disks of the last point by some that have not arrived.
+        let is_replaced = disks.iter().any(|disk| disk.state == DiskState::NoPoint)
+            && disks.iter().all(|disk| disk.state != DiskState::Ready);
+        let votes = |disk: &&Disk| {
+            disk.state == DiskState::Ready
+                || is_replaced && disk.state == DiskState::Deleted && self.manifest(disk).is_some()
+        };
+        let mut cuts: BTreeMap<Option<u32>, Vec<&Disk>> = BTreeMap::new();
+        for disk in disks.iter().filter(votes) {
+            cuts.entry(disk.cut()).or_default().push(disk);
+        }
+        let unix_ms =
+            |voters: &[&Disk]| voters.iter().filter_map(|disk| Some(disk.point.as_ref()?.1.unix_ms)).min();
+        let rank = |(_, voters): &(Option<u32>, Vec<&Disk>)| {
+            let current = voters
+                .iter()
+                .filter(|disk| disk.entry.departure.is_none() && !disk.entry.is_unlisted)
+                .count();
+            (self.completeness(voters[0], disks), current, voters.len(), unix_ms(voters))
+        };
+        // No cut fits disks that hosts may have written.
+        let best = cuts.into_iter().max_by_key(rank).filter(|_| !has_begun);
+        let manifest = best.as_ref().and_then(|(_, voters)| self.manifest(voters[0]));
+        let chosen = best.and_then(|(cut, voters)| cut.zip(unix_ms(&voters)));
+        for disk in
+            disks.iter_mut().filter(|disk| disk.state == DiskState::Ready && !selection.may_mix_points)
+        {
+            if disk.cut() != chosen.map(|(cut, _)| cut) {
+                disk.state = DiskState::OtherPoint;
+            }
+        }
+        if let Some(manifest) = manifest.filter(|_| selection.timelines.is_some()) {
+            self.leave_out(disks, manifest);
+        }
+        chosen
+    }
+
+    /// Gives each machine the disks of its cut that the source has deleted or stopped since. `cuts` has each machine's cut.
+    pub(super) fn add_departed(&self, machines: &mut [Machine], cuts: &[Option<u32>], selection: &Selection) {
         let usable = machines.iter().flat_map(|machine| &machine.disks).filter(|disk| disk.state.is_usable());
         let mut names = BTreeSet::from_iter(usable.map(|disk| disk.entry.name.clone()));
-        let part = |disk: &Disk| {
-            let arrivals = selection.timelines.as_ref().zip(disk.volume).and_then(|(all, id)| all.get(&id));
-            let earlier = arrivals
-                .into_iter()
-                .flatten()
+        // Without a manifest, the machine's name may have changed with the deletion.
+        let by_cut =
+            BTreeMap::from_iter(cuts.iter().enumerate().filter_map(|(index, cut)| Some(((*cut)?, index))));
+        let part = |disk: &Disk, index: usize| {
+            let volume = disk.volume?;
+            let earlier = self
+                .arrived(disk.id, volume, selection)
+                .iter()
                 .rev()
-                .filter_map(|arrival| Some((disk.volume?, arrival.point.clone())));
-            earlier
-                .chain(disk.point.clone())
-                .find_map(|(id, point)| Some((*cuts.get(&point.cut?)?, (id, point))))
+                .map(|arrival| (volume, arrival.point.clone()));
+            earlier.chain(disk.point.clone()).find_map(|point| {
+                let has_manifest = disk.id.is_some_and(|id| self.manifest_of(id, &point).is_some());
+                let other = by_cut
+                    .get(&point.1.cut?)
+                    .copied()
+                    .filter(|_| !has_manifest || !selection.follows_manifests());
+                Some(((point.1.cut == cuts[index]).then_some(index).or(other)?, point))
+            })
         };
         for index in 0..machines.len() {
             let has_left = |disk: &mut Disk| {
@@ -117,9 +166,9 @@ impl<'a> Descriptions<'a> {
                     && (selection.only.is_none() || selection.lists(disk))
             };
             for disk in Vec::from_iter(machines[index].disks.extract_if(.., has_left)) {
-                let back = part(&disk).map(|(to, point)| {
+                let back = part(&disk, index).map(|(to, point)| {
                     let mut ready = Disk { state: DiskState::Ready, ..disk.clone() };
-                    self.set_point(&mut ready, Some(point), selection);
+                    self.set_point(&mut ready, point, selection);
                     (to, ready)
                 });
                 let (to, disk) =
@@ -137,17 +186,11 @@ impl<'a> Descriptions<'a> {
         selection: &Selection,
     ) -> Option<()> {
         let ready = machine.disks.iter().find(|disk| disk.state == DiskState::Ready)?;
-        let manifest =
-            self.manifest_of(ready.id?, ready.point.as_ref()?).filter(|_| selection.follows_manifests())?;
-        let own = &manifest.disks[&ready.id?].entry;
+        let members = self.manifest(ready).filter(|_| selection.follows_manifests())?.machine_of(ready.id?);
         let places = BTreeMap::from_iter(
             machine.disks.iter().enumerate().filter_map(|(place, disk)| Some((disk.id?, place))),
         );
-        let is_part = |(id, member): &(&ClusterUuid, &Member)| {
-            (&member.entry.machine, &member.entry.policy) == (&own.machine, &own.policy)
-                && selection.only.as_ref().is_none_or(|only| only.contains(id))
-        };
-        for (id, member) in manifest.disks.iter().filter(is_part) {
+        for (id, member) in members {
             let is_here = state.volume_by_id(member.volume).is_some_and(|record| !record.is_deleted());
             let state = if is_here { DiskState::OtherPoint } else { DiskState::NoPoint };
             match places.get(id).map(|place| &mut machine.disks[*place]) {
@@ -165,35 +208,90 @@ impl<'a> Descriptions<'a> {
         Some(())
     }
 
-    fn set_point(&self, disk: &mut Disk, point: Option<(VolumeId, ReceivedPoint)>, selection: &Selection) {
-        // A disk that is chosen by name keeps its own.
-        let described = disk
-            .id
-            .zip(point.as_ref())
-            .filter(|_| selection.follows_manifests() && !selection.key.is_empty());
-        if let Some(entry) = described
-            .and_then(|(id, point)| self.in_point(id, point))
-            .filter(|_| selection.timelines.is_some())
-        {
-            disk.entry = Entry { departure: disk.entry.departure, is_unlisted: false, ..entry };
+    /// The points of a machine's disks may have expired at different times. Gives them the newest cut that all members of their last one have.
+    fn go_back(&self, disks: &mut [Disk], selection: &Selection) -> Option<()> {
+        let arrived =
+            |disk: &Disk| disk.volume.map_or(&[][..], |volume| self.arrived(disk.id, volume, selection));
+        let ready =
+            || disks.iter().filter(|disk| disk.state == DiskState::Ready && !arrived(disk).is_empty());
+        let newest = ready().max_by_key(|disk| arrived(disk).last().map(|last| last.unix_ms))?;
+        let manifest = self.manifest(newest);
+        let members = ready().filter(|disk| {
+            manifest.zip(disk.id).is_none_or(|(manifest, id)| manifest.disks.contains_key(&id))
+        });
+        let cuts = Vec::from_iter(
+            members.map(|disk| BTreeSet::from_iter(arrived(disk).iter().map(|arrival| arrival.point.cut))),
+        );
+        let common = arrived(newest)
+            .iter()
+            .map(|arrival| arrival.point.cut)
+            .rfind(|cut| cuts.iter().all(|of_disk| of_disk.contains(cut)))?;
+        for disk in disks.iter_mut().filter(|disk| disk.state == DiskState::Ready) {
+            if let Some((volume, arrival)) =
+                disk.volume.zip(arrived(disk).iter().rfind(|arrival| arrival.point.cut == common))
+            {
+                self.set_point(disk, (volume, arrival.point.clone()), selection);
+            }
         }
-        disk.point = point;
+        Some(())
     }
 
-    fn manifest_of(
-        &self,
-        id: ClusterUuid,
-        (volume, point): &(VolumeId, ReceivedPoint),
-    ) -> Option<&'a Manifest> {
-        self.with(id).rfind(|manifest| {
-            let member = &manifest.disks[&id];
-            member.volume == *volume
-                && member.points.as_ref().is_some_and(|points| points.contains(&point.version))
-        })
+    /// At an earlier time, a disk that the manifest lacks had not arrived yet, or had been deleted whatever the clock has said.
+    fn leave_out(&self, disks: &mut Vec<Disk>, manifest: &Manifest) {
+        disks.retain_mut(|disk| {
+            let Some(id) = disk.id.filter(|id| !manifest.disks.contains_key(id)) else { return true };
+            if disk.state == DiskState::OtherPoint
+                && self.catalog.entries.get(&id).is_some_and(Entry::is_deleted)
+            {
+                disk.state = DiskState::Deleted;
+            }
+            disk.state != DiskState::NoPoint
+        });
     }
 
-    fn manifest_at(&self, id: ClusterUuid, unix_ms: u64) -> Option<&'a Manifest> {
-        self.with(id).rfind(|manifest| manifest.since_unix_ms <= unix_ms)
+    /// Whether all of the machine in a disk's manifest is among `disks` with its cut, and whether that cut was of this machine alone.
+    fn completeness(&self, disk: &Disk, disks: &[Disk]) -> (bool, bool) {
+        let Some((manifest, id)) = self.manifest(disk).zip(disk.id) else { return (true, true) };
+        let present = BTreeSet::from_iter(
+            disks.iter().filter(|other| other.cut() == disk.cut()).filter_map(|other| other.id),
+        );
+        (
+            manifest.machine_of(id).all(|(id, _)| present.contains(id)),
+            manifest.machine_of(id).count() == manifest.disks.len(),
+        )
+    }
+
+    fn set_point(&self, disk: &mut Disk, point: Point, selection: &Selection) {
+        // A disk that is chosen by name keeps its own.
+        if let Some(id) = disk.id.filter(|_| disk.cut() != point.1.cut && !selection.key.is_empty())
+            && let Some(manifest) = self.manifest_of(id, &point)
+        {
+            disk.entry = Entry { departure: disk.entry.departure, ..manifest.disks[&id].entry.clone() };
+        }
+        disk.point = Some(point);
+    }
+
+    /// A disk as a manifest has it, or else the catalogue. Whether it has left is as of this time, or now.
+    fn as_of(&self, id: ClusterUuid, manifest: Option<&Manifest>, at_ms: Option<u64>) -> Option<Entry> {
+        let now = self.catalog.entries.get(&id);
+        let former = self
+            .catalog
+            .former_entries(id)
+            .find(|(until_ms, _)| at_ms.is_some_and(|at_ms| at_ms < *until_ms));
+        let former = former.map(|(_, entry)| entry).filter(|_| manifest.is_none());
+        let entry = manifest.map(|manifest| &manifest.disks[&id].entry).or(former).or(now)?;
+        let mut departures = [former, now].into_iter().filter_map(|entry| entry?.departure);
+        let departure = departures.find(|(_, ms)| at_ms.is_none_or(|at_ms| *ms <= at_ms));
+        let is_unlisted = now.is_some_and(|now| now.is_unlisted) && at_ms.is_none();
+        Some(Entry { departure, is_unlisted, ..entry.clone() })
+    }
+
+    fn manifest(&self, disk: &Disk) -> Option<&'a Manifest> {
+        self.manifest_of(disk.id?, disk.point.as_ref()?)
+    }
+
+    fn manifest_of(&self, id: ClusterUuid, (volume, point): &Point) -> Option<&'a Manifest> {
+        self.with(id).rfind(|manifest| manifest.disks[&id].has(*volume, point.version))
     }
 
     fn with(&self, id: ClusterUuid) -> impl DoubleEndedIterator<Item = &'a Manifest> {
@@ -201,21 +299,31 @@ impl<'a> Descriptions<'a> {
     }
 }
 
-/// Chooses the cut that the most current disks have, and returns it with its time. No cut fits disks that hosts may have written.
-pub(super) fn choose_point(disks: &mut [Disk], may_mix: bool) -> Option<(u32, u64)> {
-    let mut cuts: BTreeMap<Option<u32>, (usize, usize, u64)> = BTreeMap::new();
-    for disk in disks.iter().filter(|disk| disk.state == DiskState::Ready) {
-        let Some((_, point)) = &disk.point else { continue };
-        let (current, all, unix_ms) = cuts.entry(point.cut).or_insert((0, 0, point.unix_ms));
-        *current += usize::from(disk.entry.departure.is_none() && !disk.entry.is_unlisted);
-        (*all, *unix_ms) = (*all + 1, point.unix_ms.min(*unix_ms));
-    }
-    let has_begun = disks.iter().any(|disk| disk.state.has_begun());
-    let chosen = cuts.into_iter().max_by_key(|(_, rank)| *rank).filter(|_| !has_begun);
-    for disk in disks.iter_mut().filter(|disk| disk.state == DiskState::Ready) {
-        if !may_mix && disk.point.as_ref().map(|(_, point)| point.cut) != chosen.map(|(cut, _)| cut) {
-            disk.state = DiskState::OtherPoint;
+/// The points of each machine of a plan. Those of a disk that has moved stay with its former machine.
+pub fn points_by_machine<'t>(
+    state: &ControlState,
+    plan: &Plan,
+    timelines: &'t Timelines,
+) -> Vec<Vec<&'t Arrival>> {
+    let places = BTreeMap::from_iter(
+        plan.machines.iter().enumerate().map(|(place, machine)| ((&machine.remote, &machine.name), place)),
+    );
+    let (mut remotes, mut points) = (BTreeMap::new(), vec![Vec::new(); plan.machines.len()]);
+    for (place, Machine { remote, name, disks, .. }) in plan.machines.iter().enumerate() {
+        let described = remotes.entry(remote).or_insert_with(|| Descriptions::of(state, remote));
+        for (id, volume) in disks.iter().filter_map(|disk| Some((disk.id, disk.volume?))) {
+            for arrival in timelines.get(&volume).into_iter().flatten() {
+                let then = id.and_then(|id| {
+                    Some(
+                        &described.manifest_of(id, &(volume, arrival.point.clone()))?.disks[&id]
+                            .entry
+                            .machine,
+                    )
+                });
+                let former = then.filter(|then| *then != name).and_then(|then| places.get(&(remote, then)));
+                points[former.copied().unwrap_or(place)].push(arrival);
+            }
         }
     }
-    chosen.and_then(|(cut, (_, _, unix_ms))| Some((cut?, unix_ms)))
+    points
 }

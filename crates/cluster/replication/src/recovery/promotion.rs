@@ -66,7 +66,13 @@ pub fn promote_volume(draft: &mut dyn Draft, volume: &VolumeName, is_partial: bo
         return Err(refused(message!("replication-not-a-replica", volume)));
     }
     let holder = copy.filter(|copy| state.replication(*copy).is_some_and(|copy| copy.shown().is_some()));
-    let group = group_of(&state, holder.unwrap_or(id))?.into_keys();
+    // A transfer that has only begun may have changed the group.
+    let shown = state.replication(holder.unwrap_or(id)).and_then(|own| own.shown()?.cut);
+    let of_cut = state.replications().filter(|(_, other)| {
+        other.remote == own.remote && shown.is_some() && other.shown().and_then(|point| point.cut) == shown
+    });
+    let group =
+        group_of(&state, holder.unwrap_or(id))?.into_keys().chain(of_cut.map(|(record, _)| record.id));
     let selection =
         |volumes| Selection { volumes: Some(volumes), may_mix_points: true, ..Selection::default() };
     let all = plan(
@@ -145,6 +151,13 @@ pub(super) fn begin(
             return Err(superseded());
         }
         commands.extend(disk.entry.commands(state, record_in(state, id)?.0, &disk.entry.name));
+    }
+    // The source may have regrouped them since their point. They go back together.
+    for machine in &plan.machines {
+        let mut group = None;
+        for id in machine.disks.iter().filter(|disk| is_promoted(disk)).filter_map(|disk| disk.volume) {
+            records.entry(id).and_modify(|own| own.group = *group.get_or_insert(own.group));
+        }
     }
     Ok(commands)
 }

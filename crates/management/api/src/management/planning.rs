@@ -116,16 +116,25 @@ where
         outcome.preview().unwrap_or_default()
     } else {
         if C::CHANGES_ACCESS {
-            service.confirm_access().await?;
+            service.confirm_access().await.map_err(error::after_commit)?;
         }
-        outcome.finish(service).boxed().await.and_then(|response| shortfall.map(|()| response))?
+        outcome
+            .finish(service)
+            .boxed()
+            .await
+            .and_then(|response| shortfall.map(|()| response))
+            .map_err(error::after_commit)?
     });
     match (response.get_mut() as &mut dyn Any).downcast_mut() {
         Some(description) => *description = plan.description(is_dry_run),
         None if is_dry_run => gemel_rpc::warnings::attach(&mut response, plan.warnings()),
         None => {}
     }
-    if !is_dry_run {
+    if let Some(joined) =
+        (response.get_mut() as &mut dyn Any).downcast_mut::<messages::ChangeVolumesResponse>()
+    {
+        joined.warnings = plan.warnings().iter().map(ToString::to_string).collect();
+    } else if !is_dry_run {
         let later = C::later_warnings(service, response.get_ref()).await;
         gemel_rpc::warnings::attach(&mut response, [plan.warnings(), later].concat());
     }

@@ -189,7 +189,8 @@ impl ManagementService {
                         .chain(wanted.at_ms.into_iter().flat_map(|at_ms| former_group(&state, own, at_ms)))
                         .collect(),
                 );
-                Selection { remote: Some(own.remote.clone()), only, ..Selection::default() }
+                let with_disk = own.id.filter(|_| wanted.at_ms.is_some());
+                Selection { remote: Some(own.remote.clone()), only, with_disk, ..Selection::default() }
             }
         };
         selection.now_ms = Some(now_ms());
@@ -202,7 +203,10 @@ impl ManagementService {
                     now = gemel_rpc::time::show_seconds(now_ms())
                 )));
             }
-            selection.timelines = Some(self.timelines(&plan(&state, &selection), false).await?);
+            // A disk's points tell whether it had the label then.
+            let wider = Selection { with_disk: None, ..selection.clone() };
+            let wider = if wider.only.is_some() { wider } else { wider.with_former_disks(&state) };
+            selection.timelines = Some(self.timelines(&plan(&state, &wider), false).await?);
             gemel_replication::recovery::check_time(&state, &selection)?;
         }
         Ok(selection)

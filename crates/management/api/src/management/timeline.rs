@@ -6,8 +6,8 @@ use tonic::Request;
 
 use super::*;
 use gemel_plan::replication::recovery::selection;
-use gemel_replication::recovery::{DiskState, Machine, Plan, Selection, plan};
-use gemel_replication::timeline::Timelines;
+use gemel_replication::recovery::{DiskState, Machine, Plan, Selection, plan, points_by_machine};
+use gemel_replication::timeline::{Arrival, Timelines};
 
 impl Call for messages::GetRecoveryTimelineRequest {
     const ROUTES: &[Route] = &[get("/recovery/timeline")];
@@ -22,10 +22,9 @@ impl Call for messages::GetRecoveryTimelineRequest {
         let plan =
             plan(&state, &if at_ms.is_some() { selection } else { selection.with_former_disks(&state) });
         let all = service.timelines(&plan, true).await.map_err(status)?;
-        let machines = plan
-            .machines
-            .iter()
-            .map(|machine| of_machine(machine, &all, MAX_POINTS.div_ceil(plan.machines.len())))
+        let machines = plan.machines.iter().zip(points_by_machine(&state, &plan, &all));
+        let machines = machines
+            .map(|(machine, points)| of_machine(machine, points, MAX_POINTS.div_ceil(plan.machines.len())))
             .collect();
         answer(Ok(messages::RecoveryTimeline { machines }))
     }
@@ -71,13 +70,13 @@ impl ManagementService {
     }
 }
 
-fn of_machine(machine: &Machine, all: &Timelines, max_points: usize) -> messages::MachineTimeline {
+fn of_machine(machine: &Machine, arrivals: Vec<&Arrival>, max_points: usize) -> messages::MachineTimeline {
     let join = |one: messages::TimelinePoint, other: messages::TimelinePoint| messages::TimelinePoint {
         arrived_ms: one.arrived_ms.max(other.arrived_ms),
         changed_bytes: one.changed_bytes.zip(other.changed_bytes).map(|(one, other)| one + other),
     };
     let mut cuts = BTreeMap::new();
-    for own in machine.disks.iter().filter_map(|disk| all.get(&disk.volume?)).flatten() {
+    for own in arrivals {
         let point = messages::TimelinePoint {
             arrived_ms: own.unix_ms.next_multiple_of(1000),
             changed_bytes: own.changed_bytes,

@@ -306,7 +306,8 @@ mod tests {
     }
 
     fn source(unix_ms: u64) -> Replication {
-        let last = Some(Cut { id: 1, unix_ms, size_bytes: 0, requests: 0, verifies: false, digest: 0 });
+        let last =
+            Some(Cut { id: 1, unix_ms, size_bytes: 0, requests: 0, verifies: false, digest: 0, volumes: 0 });
         record(0, ReplicationRole::Source(SourceState { last, ..SourceState::default() }))
     }
 

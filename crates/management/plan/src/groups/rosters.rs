@@ -30,8 +30,16 @@ pub(super) fn check_absent(
         !wanted.volume_ids.contains(&id.0)
             && !state.volume_by_id(*id).is_some_and(|now| is_scratch(&now.labels))
     };
-    let own_sources = wanted.volume_ids.iter().zip(sources);
-    for (id, own) in own_sources.filter(|(_, source)| !source.name.starts_with("received-")) {
+    let (mut departed, mut received) = (BTreeMap::new(), BTreeMap::new());
+    for (id, own) in wanted.volume_ids.iter().zip(sources) {
+        if own.name.starts_with("received-") {
+            let members = (!received.contains_key(&VolumeId(*id)))
+                .then(|| state.machine_in_point(VolumeId(*id), own.point.version));
+            received.extend(
+                members.flatten().into_iter().flatten().map(|member| (&member.volume, &member.entry)),
+            );
+            continue;
+        }
         let earlier = || {
             state.rosters_of(VolumeId(*id)).filter(|roster| roster.since_unix_ms <= own.point.taken_unix_ms)
         };
@@ -43,8 +51,16 @@ pub(super) fn check_absent(
         absent.extend(roster.into_iter().flat_map(|roster| &roster.members));
         taken_ms = taken_ms.max(Some(own.point.taken_unix_ms));
     }
+    for (id, entry) in received {
+        let has = |label: &str| {
+            label
+                .split_once('=')
+                .is_some_and(|(key, value)| entry.labels.get(key).is_some_and(|own| own == value))
+        };
+        let is_selected = selected_by.iter().any(|labels| labels.lines().all(has));
+        if is_selected { &mut departed } else { &mut absent }.insert(id, &entry.name);
+    }
     absent.retain(|id, _| lacks(id));
-    let mut departed = BTreeMap::new();
     if let Some(unix_ms) = wanted.at_ms.filter(|_| snapshot.is_none()).or(taken_ms) {
         let members = |labels: &String| state.former_members(&Vec::from_iter(labels.lines()), unix_ms);
         departed.extend(selected_by.iter().flat_map(members).map(|former| (&former.volume, &former.name)));

@@ -265,7 +265,20 @@ fn missing_members(state: &ControlState, volume: &VolumeName, promoted: &[Volume
     let missing = entries.filter(|(id, entry)| {
         entry.machine == *machine && entry.departure.is_none() && !arrived.contains(*id)
     });
-    Some(missing.map(|(_, entry)| message!("promotion-lacks-member", volume = entry.name)).collect())
+    let record = state.volume(volume)?;
+    let of_point = replication
+        .shown()
+        .and_then(|point| state.machine_in_point(record.id, point.version))
+        .into_iter()
+        .flatten();
+    let lost = of_point.filter(|member| {
+        !promoted.contains(&member.volume)
+            && state.replication(member.volume).is_none_or(|own| own.replica().is_some())
+    });
+    let names = std::collections::BTreeSet::from_iter(
+        missing.map(|(_, entry)| &entry.name).chain(lost.map(|member| &member.entry.name)),
+    );
+    Some(names.into_iter().map(|volume| message!("promotion-lacks-member", volume)).collect())
 }
 
 fn unreachable(refusal: Refusal) -> Failure {

@@ -1,5 +1,6 @@
 //! The calls that recover a platform at the third site, and fail it back, by its label. Also the removal of its deleted disks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Listed, Replications, log_change, optional};
@@ -11,7 +12,7 @@ use gemel_cluster::state::ControlState;
 use gemel_message::message;
 use gemel_model::impact::Purpose;
 use gemel_replication::recovery::failback::{self, Reversal};
-use gemel_replication::recovery::orphans::{keep_seconds, orphans};
+use gemel_replication::recovery::orphans::{keep_seconds, orphaned_ms, orphans};
 use gemel_replication::recovery::promotion::promote_selection;
 use gemel_replication::recovery::{self, DiskState, Selection};
 use gemel_replication::switch::{self, SwitchRequest};
@@ -127,12 +128,25 @@ impl Planner for messages::PruneReplicasRequest {
         }
         let seconds = self.older_than_seconds.unwrap_or_else(|| keep_seconds(&state, &remote));
         let until_ms = plan.facts.now_ms.saturating_sub(seconds.saturating_mul(1000));
+        let living = state
+            .replications()
+            .filter(|(_, own)| own.remote == remote && orphaned_ms(&state, own).is_none());
+        let needed_cuts = BTreeSet::from_iter(living.filter_map(|(_, own)| own.shown()?.cut));
+        let is_needed = |id| {
+            state
+                .replication(id)
+                .and_then(|own| own.shown()?.cut)
+                .is_some_and(|cut| needed_cuts.contains(&cut))
+        };
         let judged = all.into_iter().map(|(record, orphaned_ms)| {
             let (history, volume) = (state.role_history(record.id), record.name.to_string());
             let (outcome, problem) = match orphaned_ms <= until_ms {
                 false => ("kept", String::new()),
                 true if history.unsent.is_some() && history.last_sent.is_none() => {
                     ("refused", message!("prune-never-sent", volume).to_string())
+                }
+                true if is_needed(record.id) => {
+                    ("refused", message!("prune-part-of-point", volume).to_string())
                 }
                 true => ("due", String::new()),
             };

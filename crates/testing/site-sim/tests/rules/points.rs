@@ -36,6 +36,23 @@ fn protected() -> (Service, Service) {
     (campus, third)
 }
 
+/// The same for a group that an administrator has formed.
+fn by_hand() -> (Service, Service) {
+    let (campus, third) = paired(&[]);
+    for (seed, name) in (1..).zip(["db", "log"]) {
+        campus.fill(name, &noise(seed, 1 << 20));
+    }
+    run(&campus, "volume set db,log --label platform=pve");
+    run(&campus, "replication add db log --to dr");
+    run(&campus, "replication run db --wait");
+    (campus, third)
+}
+
+/// The recovery point that a replica shows.
+fn shown(third: &Service, volume: &str) -> Value {
+    run(third, &format!("volume show {volume}"))[0]["replication"]["snapshot"].take()
+}
+
 #[test]
 fn a_disk_is_promoted_with_its_machine_until_that_has_a_point_without_it() {
     let (mut campus, third) = protected();
@@ -69,6 +86,118 @@ fn a_disk_that_is_moved_after_its_last_cut_is_promoted_in_its_former_machine() {
     campus.end("-KILL");
     run(&third, "replication promote --label vm=1 --confirm vm=1");
     assert!(disks(&third) == expected);
+}
+
+#[test]
+fn a_cut_that_has_lost_a_disk_does_not_arrive() {
+    let (campus, third) = protected();
+    let first = shown(&third, "vm-1-a");
+    run(&campus, "remote set dr --bandwidth 1Mbit");
+    campus.fill("vm-1-b", &noise(4, 1 << 20));
+    run(&campus, "replication run vm-1-a");
+    std::thread::sleep(Duration::from_secs(2));
+    // The guest moves its data.
+    campus.fill("vm-1-a", &noise(4, 1 << 20));
+    run(&campus, "volume delete vm-1-b");
+    wait_until("a point arrives", || shown(&third, "vm-1-a") != first);
+    assert!(third.contents("vm-1-a") == noise(4, 1 << 20));
+}
+
+#[test]
+fn a_restore_from_a_received_point_knows_the_disks_that_it_had() {
+    let (mut campus, third) = protected();
+    let (first, before) = (shown(&third, "vm-1-a"), note_time());
+    run(&campus, "replication pause vm-1-a");
+    run(&campus, "volume delete vm-1-b");
+    std::thread::sleep(Duration::from_secs(3));
+    assert!(
+        refusal(&third, "replication prune test --older-than 1s --confirm test")
+            .contains("could not be deleted")
+    );
+    run(&campus, "replication run vm-1-a --wait");
+    assert_ne!(shown(&third, "vm-1-a"), first);
+    campus.end("-KILL");
+    by_label(&third, "promote");
+    assert!(
+        refusal(&third, &format!("snapshot rollback --label vm=1 --at {before} --confirm vm=1"))
+            .contains("vm-1-b")
+    );
+}
+
+#[test]
+fn a_name_promotes_and_sends_back_the_group_of_its_point() {
+    for is_earlier in [false, true] {
+        let (campus, third) = by_hand();
+        let before = note_time();
+        run(&campus, if is_earlier { "remote list" } else { "remote set dr --bandwidth 1Mbit" });
+        campus.fill("db", &noise(3, 1 << 20));
+        run(&campus, "replication add db --to dr");
+        std::thread::sleep(Duration::from_secs(4));
+        let time = if is_earlier { format!(" --at {before}") } else { String::new() };
+        run(&third, &format!("replication promote db --confirm db{time}"));
+        assert!(third.contents("db") == noise(1, 1 << 20));
+        assert_eq!(run(&third, "replication reverse db --confirm db").len(), 2);
+    }
+}
+
+#[test]
+fn an_accept_keeps_the_group_when_it_is_undone_and_the_point_when_it_is_repeated() {
+    let (campus, third) = by_hand();
+    let accept = |node: &Service, from: &str| {
+        ["db", "log"]
+            .map(|name| run(node, &format!("replication accept {name} --from {from} --confirm {name}")))
+    };
+    accept(&campus, "dr");
+    run(&campus, "replication promote db --confirm db --partial");
+    assert_eq!(run(&campus, "replication reverse db --confirm db --wait").len(), 2);
+    accept(&third, "test");
+    wait_for_plan(&third, "ready ready");
+    run(&campus, "replication run db --wait");
+}
+
+#[test]
+fn a_transfer_stays_a_job_through_a_pause_and_a_new_name() {
+    let (campus, mut third) = by_hand();
+    third.end("-KILL");
+    run(&campus, "replication run db");
+    assert_eq!(run(&campus, "job pause replication:db")[0]["state"], "paused");
+    run(&campus, "job resume replication:db");
+    let mut waiting = campus.gemel_command(&["job", "wait", "replication:db"]).spawn().unwrap();
+    std::thread::sleep(Duration::from_secs(2));
+    run(&campus, "volume rename db records");
+    third.start();
+    assert!(waiting.wait().unwrap().success());
+}
+
+#[test]
+fn the_points_of_a_disk_that_has_moved_stay_on_the_time_line_of_its_former_machine() {
+    let (campus, third) = protected();
+    create(&campus, "vm-2-a", 3);
+    wait_for_plan(&third, "ready ready, ready");
+    let counts = || {
+        Vec::from_iter(
+            run(&third, "replication points --label platform=pve")
+                .iter()
+                .map(|machine| machine["points"].as_array().unwrap().len()),
+        )
+    };
+    note_time();
+    run(&campus, "replication run vm-1-a --wait");
+    let (before, _) = (counts(), note_time());
+    run(&campus, "volume set vm-1-b --label vm=2");
+    wait_for_plan(&third, "ready, ready ready");
+    assert_eq!(counts(), [before[0] + 1, before[1] + 1]);
+}
+
+#[test]
+fn a_machine_that_was_destroyed_disk_by_disk_can_be_promoted_whole() {
+    let (campus, third) = protected();
+    for name in ["vm-1-a", "vm-1-b"] {
+        run(&campus, &format!("volume delete {name}"));
+        std::thread::sleep(Duration::from_secs(2));
+    }
+    by_label(&third, "promote --deleted-within 1h");
+    assert_eq!(disks(&third).len(), 2);
 }
 
 #[test]

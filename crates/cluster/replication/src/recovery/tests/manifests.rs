@@ -118,9 +118,83 @@ fn earlier_names_outlast_a_flood_of_manifests() {
         }
         third.apply(CatalogCommand::Manifest(flood).into());
     }
-    assert_eq!(third.0.manifests(&campus()).count(), 2 + 7);
+    assert_eq!(third.0.manifests(&campus()).count(), 2 + 7 + 1);
     assert_eq!(
         third.plan_of(&Selection { catalog_at_ms: Some(8000), ..selection() }),
         "a0#1 ready, a1#2 ready, b0#3 ready"
     );
+}
+
+#[test]
+fn a_promoted_disk_stays_in_the_machine_of_its_point() {
+    let mut third = protected();
+    third.learn(&[(1, "a0"), (2, "b1"), (3, "b0")], &[]);
+    (1..3).for_each(|volume| third.change(volume, |own| own.role = ReplicationRole::Promoted));
+    let only = Some((1..=3).map(|id| ClusterUuid([id; 16])).collect());
+    assert_eq!(third.plan_of(&Selection { only, ..selection() }), "a0#1 promoted, a1#2 promoted, b0#3 ready");
+}
+
+#[test]
+fn a_manifest_that_has_arrived_under_a_wrong_clock_counts_by_its_points() {
+    let mut third = protected();
+    third.arrive(30, &[(1, "a0")]);
+    let misdated =
+        Manifest { since_unix_ms: 900_000, ..third.0.manifests(&campus()).last().unwrap().clone() };
+    let mut third = protected();
+    third.receive(&announcement(&[(1, "a0"), (3, "b0")], &[2]), 900_000);
+    third.apply(CatalogCommand::Manifest(misdated).into());
+    assert_eq!(third.plan_of(&at(40, [&[10, 30], &[10], &[20]])), "a0#1 ready, a1#2 deleted, b0#3 ready");
+}
+
+#[test]
+fn a_machine_has_its_last_point_while_the_successor_of_its_only_disk_has_none() {
+    let mut third = protected();
+    third.learn(&[(1, "a0"), (2, "a1"), (4, "b1")], &[3]);
+    assert_eq!(third.planned(None), "a0#1 ready, a1#2 ready, b0#3 ready, b1#4 no-point");
+}
+
+#[test]
+fn a_deleted_disk_stays_in_its_machine_of_a_larger_group() {
+    let mut third = protected();
+    third.arrive(30, &[(1, "a0"), (2, "a1"), (3, "b0")]);
+    third.learn(&[(1, "a0"), (3, "b0")], &[2]);
+    assert_eq!(third.planned(None), "a0#1 ready, a1#2 ready, b0#3 ready");
+}
+
+#[test]
+fn a_disk_that_was_cut_with_its_former_group_does_not_displace_its_new_machine() {
+    let mut third = protected();
+    third.arrive(30, &[(1, "a0"), (2, "b1")]);
+    assert_eq!(third.planned(None), "a0#1 ready, b0#3 ready, b1#2 other-point");
+}
+
+#[test]
+fn the_disks_that_have_left_a_machine_do_not_outvote_its_newer_point() {
+    let mut third = protected();
+    third.arrive(30, &[(1, "a0"), (2, "a1"), (3, "a2")]);
+    third.arrive(40, &[(1, "a0")]);
+    assert_eq!(third.planned(None), "a0#1 ready, a1#2 other-point, a2#3 other-point");
+}
+
+#[test]
+fn a_cut_counts_from_when_all_its_disks_have_arrived() {
+    let mut third = Third::with(&[(1, "a0", 1), (2, "a1", 1)]);
+    third.learn(&[(1, "a0"), (2, "a1")], &[]);
+    third.arrive(10, &[(1, "a0")]);
+    third.arrive(30, &[(1, "a0"), (2, "a1")]);
+    let mut selection = at(40, [&[10, 30], &[30], &[]]);
+    selection.timelines.as_mut().unwrap().get_mut(&VolumeId(2)).unwrap()[0].unix_ms = 50;
+    assert_eq!(
+        (third.plan_of(&selection), plan(&third.0, &selection).machines[0].point_unix_ms),
+        ("a0#1 ready".to_owned(), Some(10))
+    );
+}
+
+#[test]
+fn a_name_and_a_time_select_only_the_machine_of_that_time() {
+    let mut third = protected();
+    third.arrive(30, &[(2, "b1"), (3, "b0")]);
+    let (only, with_disk) = (Some([2, 3].map(|id| ClusterUuid([id; 16])).into()), Some(ClusterUuid([3; 16])));
+    let by_name = Selection { key: String::new(), only, with_disk, ..at(25, [&[10], &[10, 30], &[20, 30]]) };
+    assert_eq!(third.plan_of(&by_name), "b0#3 ready");
 }

@@ -397,7 +397,12 @@ fn the_points_of_the_previous_release_keep_their_earlier_names_and_labels() {
     assert_eq!(third.planned(None), "a1#2 deleted");
     third.apply(Command::RaiseFormat { format: NEWEST_FORMAT });
     third.receive(&announcement(&[(1, "y0")], &[2]), 9200);
-    assert_eq!(third.0.catalog(&campus()).former_entries(ClusterUuid([1; 16])).count(), 8);
+    assert_eq!(third.0.catalog(&campus()).former_entries(ClusterUuid([1; 16])).count(), 9);
+    assert_eq!(
+        third.plan_of(&Selection { catalog_at_ms: Some(9150), ..Selection::of("platform=pve") }),
+        "a1#2 deleted",
+        "y0 came later"
+    );
     let at = |unix_ms, may_mix_points| {
         third.plan_of(&Selection { catalog_at_ms: Some(unix_ms), may_mix_points, ..selection() })
     };
@@ -624,7 +629,8 @@ fn a_failback_tells_the_machines_that_return_from_those_of_the_third_site() {
     assert!(bystanders(&site).is_empty(), "nothing returns");
     for (unix_ms, is_earlier) in [(50, true), (0, false)] {
         let replica = site.0.replication(VolumeId(1)).unwrap().role.clone();
-        let last = Some(Cut { id: 1, unix_ms, size_bytes: 0, requests: 0, verifies: false, digest: 0 });
+        let last =
+            Some(Cut { id: 1, unix_ms, size_bytes: 0, requests: 0, verifies: false, digest: 0, volumes: 0 });
         site.change(1, |replication| {
             replication.role = ReplicationRole::Source(SourceState { last, ..Default::default() })
         });

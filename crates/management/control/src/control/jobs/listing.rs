@@ -84,11 +84,11 @@ impl Jobs {
     fn transfer(&self, state: &ControlState, record: &VolumeRecord) -> Option<Job> {
         let replication = state.replication(record.id)?;
         let source = replication.source().filter(|_| !record.is_retired());
-        let source = source.filter(|source| source.pending.is_some() || source.is_requested)?;
+        let source = source.filter(|source| source.pending.is_some() || source.owes_request())?;
         // A job ends with the first point after its run. A request that the pending cut lacks is the job of the next one.
         let before = source
             .pending
-            .filter(|cut| source.is_requested && cut.requests != source.requests)
+            .filter(|cut| source.owes_request() && cut.requests != source.requests)
             .or(source.last);
         let (id, activity) = (
             JobKind::Replication.of(record.id, before.map_or(0, |cut| cut.unix_ms)),

@@ -12,6 +12,7 @@ use super::migrations::Migrations;
 use super::verification::Verifications;
 use gemel_base::runtime::Runtime;
 use gemel_base::sync::Mutex;
+use gemel_base::units::VolumeId;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_jobs::{Action, Board, Job, JobKind, Pace, name_of};
 use gemel_message::{Message, message};
@@ -44,6 +45,17 @@ impl Jobs {
     ) -> Result<Vec<messages::Job>, Refusal> {
         let report = self.data_plane.current_report().await?;
         let (state, mut jobs) = self.running(&report);
+        // The volume may have been renamed since.
+        let volume =
+            followed.split_once('.').and_then(|(id, _)| state.volume_by_id(VolumeId(id.parse().ok()?)));
+        let only = only.map(|(kind, subject)| {
+            (
+                kind,
+                volume
+                    .filter(|_| kind < JobKind::GroupRollback)
+                    .map_or(subject, |record| record.name.as_str()),
+            )
+        });
         jobs.retain(|job| only.is_none_or(|only| only == (job.id.kind, &job.subject)));
         jobs.retain_mut(|Job { id, .. }| {
             let run = followed.strip_prefix(&format!("{}.", id.subject)).and_then(|run| run.parse().ok());
