@@ -70,13 +70,18 @@ pub fn expired_snapshots<'a>(
     may_go
 }
 
-/// Whether this schedule took the snapshot. Snapshots from a release with one schedule per volume do not record theirs.
-/// They are assigned to the schedule that reaches back furthest, so that adding a schedule deletes none of them early.
+/// The schedule that has the snapshots from a release with one schedule per volume, which do not record theirs. It is the one that
+/// reaches back furthest, so that adding a schedule deletes none of them early.
+pub fn heir(schedules: &SnapshotSchedules) -> Option<SnapshotSchedule> {
+    schedules.iter().max_by_key(|schedule| schedule.span_ms())
+}
+
+/// Whether this schedule took the snapshot.
 fn is_of(schedule: SnapshotSchedule, schedules: &SnapshotSchedules, record: &SnapshotRecord) -> bool {
     let SnapshotKind::Schedule { every_seconds } = record.kind else { return false };
     match every_seconds {
         _ if mutant::is(Mutant::SchedulesMixed) => true,
-        0 => schedules.iter().max_by_key(|other| other.span_ms()) == Some(schedule),
+        0 => heir(schedules) == Some(schedule),
         every_seconds => every_seconds == schedule.every_seconds,
     }
 }

@@ -11,7 +11,7 @@ mod job;
 pub mod migration;
 pub mod rotation;
 mod runner;
-pub mod schedule;
+
 pub mod unmirror;
 pub mod verification;
 

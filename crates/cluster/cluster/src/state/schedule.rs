@@ -41,11 +41,6 @@ impl SnapshotSchedule {
         self.every_ms().saturating_mul(u64::from(self.keep.saturating_sub(1)))
     }
 
-    /// When the next snapshot is due after one taken now, in milliseconds since the Unix epoch.
-    fn next_unix_ms(self, now_unix_ms: u64) -> u64 {
-        (self.period(now_unix_ms) + 1).saturating_mul(self.every_ms())
-    }
-
     /// The number of this schedule's snapshots in the steady state.
     pub(super) fn held(self) -> u64 {
         let protected = match self.protect_seconds {
@@ -112,18 +107,6 @@ impl SnapshotSchedules {
     /// A copy without the schedule that has this interval.
     pub fn without(&self, every_seconds: u64) -> Self {
         Self(self.iter().filter(|schedule| schedule.every_seconds != every_seconds).collect())
-    }
-
-    /// When the next snapshot is due after a check at `now_unix_ms`, in milliseconds since the Unix epoch.
-    pub fn next_unix_ms(&self, now_unix_ms: u64) -> u64 {
-        self.iter().map(|schedule| schedule.next_unix_ms(now_unix_ms)).min().unwrap_or(u64::MAX)
-    }
-
-    /// Whether it is too early for the check planned at `next_unix_ms`. False if that is more than a period ahead,
-    /// which means that the clock was set back.
-    pub fn is_early(&self, next_unix_ms: u64, now_unix_ms: u64) -> bool {
-        let min_interval_ms = self.0.first().map_or(u64::MAX, |schedule| schedule.every_ms());
-        now_unix_ms < next_unix_ms && next_unix_ms - now_unix_ms <= min_interval_ms
     }
 
     /// Checks that these schedules are valid for a volume.
@@ -256,9 +239,6 @@ mod tests {
         assert!(!hourly.is_due(Some(5 * HOUR_MS + 7), 6 * HOUR_MS - 1));
         assert!(hourly.is_due(Some(5 * HOUR_MS + 7), 6 * HOUR_MS));
         assert!(!hourly.is_due(Some(6 * HOUR_MS), 5 * HOUR_MS), "a clock that was put back takes none twice");
-        let both = all(&[schedule(24 * HOUR_S, 30, 0), hourly]);
-        assert_eq!(both.next_unix_ms(5 * HOUR_MS + 7), 6 * HOUR_MS);
-        assert_eq!(both.without(HOUR_S).next_unix_ms(5 * HOUR_MS + 7), 24 * HOUR_MS);
     }
 
     #[test]
@@ -268,10 +248,6 @@ mod tests {
             hourly.is_due(Some(9 * HOUR_MS), 5 * HOUR_MS)
                 && !hourly.is_due(Some(5 * HOUR_MS), 5 * HOUR_MS + 7)
         );
-        let both = all(&[hourly, schedule(24 * HOUR_S, 30, 0)]);
-        let next_ms = both.next_unix_ms(9 * HOUR_MS);
-        assert!(!both.is_early(next_ms, 5 * HOUR_MS) && both.is_early(next_ms, 9 * HOUR_MS));
-        assert!(!both.is_early(next_ms, next_ms));
     }
 
     #[test]

@@ -55,7 +55,6 @@ impl Control {
                 runner.run(UndoImports(imports)).boxed_local(),
                 snapshots.resume_hosts().boxed_local(),
                 snapshots.keep_clock(&runner).boxed_local(),
-                retention.keep_schedules(&runner).boxed_local(),
                 retention.cuts.run(&runner, others.cloned()).boxed_local(),
                 self.volumes.expire_deleted_volumes(&runner).boxed_local(),
                 crate::pool_watch::run(&self).boxed_local(),

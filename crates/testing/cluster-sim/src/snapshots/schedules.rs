@@ -12,9 +12,9 @@ use crate::{Cluster, NAMES, micros};
 use gemel_base::clocks::{Clocks, ExpiryCutoff, SteadyTime};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
-use gemel_cluster::rotation::ListedSnapshot;
-use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule};
-use gemel_jobs::schedule::{ScheduledVolume, follow};
+use gemel_cluster::rotation::{self, ListedSnapshot};
+use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule, SnapshotSchedules};
+
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// The state of the schedules and of the clocks that drive them.
@@ -65,7 +65,7 @@ impl Cluster {
         let (pasts, now_ms) = (&self.snapshots.schedules.pasts, served.clocks().ok()?.unix_ms);
         let (_, mut past) =
             pasts.borrow_mut().remove(&volume).filter(|(of, _)| *of == period).unwrap_or_default();
-        let followed = follow(&served, &schedules, &mut past, now_ms).await;
+        let followed = served.follow(&schedules, &mut past, now_ms).await;
         pasts.borrow_mut().insert(volume, (period, past));
         followed
             .ok()
@@ -142,8 +142,21 @@ struct Served<'a> {
     taken: RefCell<Vec<ListedSnapshot>>,
 }
 
-impl ScheduledVolume for Served<'_> {
-    type Error = ();
+impl Served<'_> {
+    /// Takes the snapshots that are due, and deletes those that the rotation lets expire.
+    async fn follow(
+        &self,
+        schedules: &SnapshotSchedules,
+        past: &mut ExpiryCutoff,
+        now_ms: u64,
+    ) -> Result<(), ()> {
+        let mut taken = self.list().await?;
+        let outcome = self.take(&rotation::due(schedules, &taken, now_ms)).await.map(|new| taken.extend(new));
+        let expired = rotation::expired_snapshots(schedules, &taken, (past, self.clocks()?), |record| {
+            self.time_for(record)
+        });
+        outcome.and(self.expire(expired).await)
+    }
 
     fn clocks(&self) -> Result<Clocks, ()> {
         self.cluster.served(self.volume).filter(|served| served.period == self.period).ok_or(())?;
@@ -161,7 +174,7 @@ impl ScheduledVolume for Served<'_> {
         Ok(taken)
     }
 
-    async fn take(&self, due: &[SnapshotSchedule], _: u64) -> Result<Vec<ListedSnapshot>, ()> {
+    async fn take(&self, due: &[SnapshotSchedule]) -> Result<Vec<ListedSnapshot>, ()> {
         let (cluster, known) = (self.cluster, self.taken.borrow().len());
         for schedule in due {
             let (taken_unix_ms, mut made) = (self.clocks()?.unix_ms, None);

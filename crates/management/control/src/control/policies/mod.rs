@@ -1,6 +1,7 @@
-//! Carries out protection policies, and reports their failures. [`snapshots`] takes their snapshots; a volume's retention window
-//! follows from the state.
+//! Carries out protection policies, and reports their failures. [`snapshots`] takes their snapshots, and those of volumes' own
+//! schedules. A volume's retention window follows from the state.
 
+mod delays;
 mod former;
 mod left;
 mod snapshots;

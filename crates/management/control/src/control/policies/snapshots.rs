@@ -1,10 +1,11 @@
-//! Takes and expires the snapshots of policies. They carry their schedule's mark, so any primary recognizes them.
+//! Takes and expires the snapshots of policies, and of volumes' own schedules. They tell their schedule, so any primary recognizes them.
 //!
 //! Guarantees: a snapshot that was missed is taken once, as soon as possible. A group that cannot be taken together is taken
 //! volume by volume, under a name that says so, and raises an alert. A group that gains a volume is taken again. No group waits
 //! for another beyond the [round](rounds). Expiry is that of [`gemel_cluster::rotation`].
 
 mod rounds;
+mod turn;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,25 +15,24 @@ use std::time::{Duration, Instant};
 use jiff::tz::TimeZone;
 
 use self::rounds::{Round, Seen};
+use self::turn::Turn;
 use super::Policies;
-use crate::control::retention::delays::{MAX_DELAY, backoff, is_late};
-use crate::control::snapshots::{Snapshots, is_on_schedule};
+use super::delays::{MAX_DELAY, backoff, is_late};
+use crate::control::snapshots::is_on_schedule;
 use crate::control::{Refusal, now_ms};
 use gemel_base::clocks::ExpiryCutoff;
 use gemel_base::units::VolumeId;
-use gemel_cluster::name::{PolicyName, VolumeName};
-use gemel_cluster::rotation::{self, ListedSnapshot};
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::rotation;
 use gemel_cluster::state::ControlState;
-use gemel_cluster::state::policy::PolicySchedule;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::{Message, ToMessage, message};
-use gemel_node::engine::VolumeSnapshot;
+use gemel_node::last_errors::Attempt;
 use gemel_plan::policies::calendar;
 use gemel_plan::policies::groups::Groups;
 use gemel_plan::snapshots::MAX_GROUP_VOLUMES;
 use gemel_rpc::management::{CreateSnapshotGroupRequest, Snapshot};
-use gemel_rpc::time::show_seconds;
-use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+use gemel_volume::snapshot::SnapshotRecord;
 
 /// What this node has done for each schedule, by its mark, and each volume that it serves.
 type Progress = BTreeMap<(u64, VolumeId), Followed>;
@@ -51,17 +51,6 @@ struct Followed {
     lacking_since: Option<Instant>,
     failure: Option<Message>,
     past: ExpiryCutoff,
-}
-
-/// One schedule at one time.
-#[derive(PartialEq)]
-struct Turn {
-    policy: PolicyName,
-    schedule: PolicySchedule,
-    zone: TimeZone,
-    mark: u64,
-    due_ms: u64,
-    next_ms: u64,
 }
 
 /// Volumes that are taken together.
@@ -111,6 +100,28 @@ impl Policies {
         let (state, mut before, mut jobs) = (self.core.state(), std::mem::take(progress), Vec::new());
         let (declared, mut seen_before) =
             (std::cell::LazyCell::new(|| Groups::of(&state)), std::mem::take(seen));
+        // Adds the job of a group if one is due. Returns what is wrong with it.
+        let mut follow = |turn: &Rc<Turn>, group: &Rc<Group>, jobs: &mut Vec<Job>| {
+            let is_running = group
+                .own
+                .iter()
+                .any(|id| before.get(&(turn.mark, *id)).is_some_and(|followed| followed.is_running));
+            let (mut due, mut trouble) = (Vec::new(), None);
+            for id in &group.own {
+                let mut followed = before.remove(&(turn.mark, *id)).unwrap_or_default();
+                if !is_running && followed.is_due(turn, group) {
+                    followed.due_since.get_or_insert_with(Instant::now);
+                    due.push((*id, followed.clone()));
+                    followed.is_running = true;
+                }
+                trouble = trouble.or_else(|| followed.trouble(turn, &group.volumes[id]));
+                progress.insert((turn.mark, *id), followed);
+            }
+            if !due.is_empty() {
+                jobs.push(Job { turn: turn.clone(), group: group.clone(), round: None, due, together: None });
+            }
+            trouble
+        };
         for (name, policy) in state.policies().iter().filter(|(_, policy)| !policy.rules.schedules.is_empty())
         {
             let zone = calendar::zone(&policy.rules.time_zone);
@@ -120,43 +131,10 @@ impl Policies {
                 // Snapshots at the wrong hour are better than none.
                 let mut failure = zone.as_ref().err().map(ToMessage::to_message).or(split.clone());
                 let zone = zone.as_ref().map_or(TimeZone::UTC, Clone::clone);
-                let (due_ms, next_ms) = calendar::due_times(schedule, &zone, now_ms());
-                let mark = schedule.mark(name);
-                let turn = Rc::new(Turn {
-                    policy: name.clone(),
-                    schedule: schedule.clone(),
-                    zone,
-                    mark,
-                    due_ms,
-                    next_ms,
-                });
-                let first_job = jobs.len();
-                for group in &groups {
-                    let is_running = group
-                        .own
-                        .iter()
-                        .any(|id| before.get(&(mark, *id)).is_some_and(|followed| followed.is_running));
-                    let mut due = Vec::new();
-                    for id in &group.own {
-                        let mut followed = before.remove(&(mark, *id)).unwrap_or_default();
-                        if !is_running && followed.is_due(&turn, group) {
-                            followed.due_since.get_or_insert_with(Instant::now);
-                            due.push((*id, followed.clone()));
-                            followed.is_running = true;
-                        }
-                        failure = failure.or_else(|| followed.trouble(&turn, &group.volumes[id]));
-                        progress.insert((mark, *id), followed);
-                    }
-                    if !due.is_empty() {
-                        jobs.push(Job {
-                            turn: turn.clone(),
-                            group: group.clone(),
-                            round: None,
-                            due,
-                            together: None,
-                        });
-                    }
-                }
+                let (turn, first_job) = (Rc::new(Turn::of_policy(name, schedule, zone)), jobs.len());
+                let (mark, due_ms) = (turn.mark, turn.due_ms);
+                failure =
+                    groups.iter().fold(failure, |first, group| first.or(follow(&turn, group, &mut jobs)));
                 // A member that runs 1.1.0 does not wait for a round.
                 if !self.snapshots.quiesces_hosts() && state.counts_revisions() {
                     let earlier = seen_before.remove(&(mark, due_ms)).unwrap_or_default();
@@ -168,6 +146,26 @@ impl Policies {
                 }
                 self.report(name, Some(mark), failure);
             }
+        }
+        let mut troubles = Vec::new();
+        for record in state
+            .live_volumes()
+            .filter(|record| record.primary == self.core.node && !record.snapshot_schedules.is_empty())
+        {
+            for group in self.groups(&state, vec![vec![record]]) {
+                let turns = record
+                    .snapshot_schedules
+                    .iter()
+                    .map(|interval| Rc::new(Turn::of_volume(interval, &record.snapshot_schedules)));
+                troubles.extend(turns.fold(None, |first, turn| first.or(follow(&turn, &group, &mut jobs))));
+            }
+        }
+        let error = troubles
+            .first()
+            .map(|reason| message!("status-schedules-failed", reason, count = troubles.len()));
+        self.core.events.last_errors().set(Attempt::FollowSchedules, "", error);
+        if self.snapshots.quiesces_hosts() {
+            rounds::share_quiescing(&mut jobs);
         }
         // A volume that leaves and comes back must not get a second job.
         progress.extend(before.into_iter().filter(|(_, followed)| followed.is_running));
@@ -224,8 +222,21 @@ impl Policies {
                 // The volume is being opened or moved. If that lasts, the status shows it.
                 Ok(false) | Err(Refusal::Elsewhere(_)) => {}
                 Err(reason) => {
-                    followed.failure =
-                        Some(message!("policy-volume-failed", volume = job.group.volumes[&id], reason));
+                    let volume = &job.group.volumes[&id];
+                    let message = match job.turn.policy {
+                        Some(_) => message!("policy-volume-failed", volume, reason),
+                        None => message!("scheduled-snapshot-failed", volume, reason),
+                    };
+                    // A policy has one event for all its volumes.
+                    if followed.failure.replace(message.clone()) != Some(message.clone())
+                        && job.turn.policy.is_none()
+                    {
+                        self.core.events.log_warning(
+                            "snapshot-failed",
+                            message,
+                            &[("volume", volume.to_string())],
+                        );
+                    }
                     followed.lacking_since.get_or_insert_with(Instant::now);
                 }
             }
@@ -262,9 +273,8 @@ impl Policies {
     ) -> Result<bool, Refusal> {
         let (volume, size) = (&group.volumes[&id], group.volumes.len());
         let listed = self.snapshots.list(id, volume).await?;
-        let last =
-            listed.iter().map(|snapshot| &snapshot.record).rfind(|record| record.group == Some(turn.mark));
-        let has_snapshot = last.map(|last| turn.includes(last.taken_unix_ms));
+        let last = listed.iter().map(|snapshot| &snapshot.record).rfind(|record| turn.has_taken(record));
+        let has_snapshot = last.map(|_| turn.is_in(&listed));
         if has_snapshot != Some(true) || group.is_led_here && followed.has_grown(group) {
             let waited = followed.lacking_since.get_or_insert_with(Instant::now).elapsed();
             if size > 1 && group.is_led_here && together.is_none() {
@@ -277,15 +287,15 @@ impl Policies {
                     return Ok(false);
                 }
                 _ if size == 1 => self
-                    .take_alone(turn, id, volume, &group.suffix(1))
+                    .take_alone(&[(turn, &group.suffix(1))], id, volume)
                     .await
                     .map(|()| followed.failure = None)?,
                 _ if size <= MAX_GROUP_VOLUMES && waited < self.group_wait(turn, group) => return Ok(false),
                 // It has joined after the group's snapshot, and the leader has restarted since.
-                None if has_snapshot.is_none() => self.take_alone(turn, id, volume, ALONE).await?,
+                None if has_snapshot.is_none() => self.take_alone(&[(turn, ALONE)], id, volume).await?,
                 failed => {
                     if has_snapshot != Some(true) {
-                        self.take_alone(turn, id, volume, ALONE).await?;
+                        self.take_alone(&[(turn, ALONE)], id, volume).await?;
                     }
                     let refusal = failed.iter().find_map(|outcome| outcome.as_ref().err());
                     let reason =
@@ -312,28 +322,33 @@ impl Policies {
         }
     }
 
+    /// Takes one volume's snapshots for these turns, each with the end of its name. Hosts are quiesced once.
     async fn take_alone(
         &self,
-        turn: &Turn,
+        turns: &[(&Turn, &str)],
         id: VolumeId,
         volume: &VolumeName,
-        suffix: &str,
     ) -> Result<(), Refusal> {
-        let stem = turn.name();
-        let name = stem.clone() + suffix;
+        let stems = Vec::from_iter(turns.iter().map(|(turn, _)| turn.name()));
+        let names =
+            Vec::from_iter(stems.iter().zip(turns).map(|(stem, (_, suffix))| format!("{stem}{suffix}")));
         let taking = async {
-            if !self.still_applies(turn, id) {
-                return Err(Refusal::Elsewhere(message!("volume-temporarily-not-served", volume)));
+            let mut times = Vec::new();
+            for ((turn, _), name) in turns.iter().zip(&names) {
+                if !self.still_applies(turn, id) {
+                    return Err(Refusal::Elsewhere(message!("volume-temporarily-not-served", volume)));
+                }
+                times
+                    .push(self.snapshots.take_as(id, volume, turn.record(name)?).await?.record.taken_unix_ms);
             }
-            let until_ms = turn.schedule.interval.protected_until_unix_ms(now_ms());
-            let record = Snapshots::record(&name, (SnapshotKind::Manual, until_ms))?;
-            self.snapshots.take_as(id, volume, SnapshotRecord { group: Some(turn.mark), ..record }).await
+            Ok(times)
         };
-        let taken = self.snapshots.with_hosts_quiesced(&[volume], &name, true, taking).await?;
-        if suffix != ALONE {
-            // Its group may have had more volumes until now.
-            let members = [(id, volume.clone())].into();
-            self.snapshots.record_roster(Some(&stem), members, taken.record.taken_unix_ms).await;
+        let times = self.snapshots.with_hosts_quiesced(&[volume], &names.join(" "), true, taking).await?;
+        for (((turn, suffix), stem), taken_ms) in turns.iter().zip(&stems).zip(times) {
+            if turn.policy.is_some() && *suffix != ALONE {
+                // Its group may have had more volumes until now.
+                self.snapshots.record_roster(Some(stem), [(id, volume.clone())].into(), taken_ms).await;
+            }
         }
         Ok(())
     }
@@ -341,11 +356,9 @@ impl Policies {
     /// A job may wait long for the site's commands. The volume may be deleted meanwhile, or the schedule changed.
     fn still_applies(&self, turn: &Turn, id: VolumeId) -> bool {
         let state = self.core.state();
-        state.volume_by_id(id).zip(state.policies().get(&turn.policy)).is_some_and(|(record, policy)| {
-            !record.is_deleted()
-                && is_on_schedule(&state, record)
-                && policy.covers(record)
-                && policy.rules.schedules.contains(&turn.schedule)
+        state.volume_by_id(id).is_some_and(|record| {
+            let is_it = |(policy, schedule)| (policy, &schedule) == (turn.policy.as_ref(), &turn.schedule);
+            !record.is_deleted() && is_on_schedule(&state, record) && state.schedules_of(record).any(is_it)
         })
     }
 
@@ -359,19 +372,8 @@ impl Policies {
         if !self.still_applies(turn, id) {
             return Ok(());
         }
-        let schedule = turn.schedule.rotation();
-        // To the rotation, these are the snapshots of the volume's only schedule.
-        let relabelled = |VolumeSnapshot { version, record, .. }| {
-            let is_own = record.group == Some(turn.mark);
-            let kind = if is_own {
-                SnapshotKind::Schedule { every_seconds: schedule.every_seconds }
-            } else {
-                SnapshotKind::Manual
-            };
-            (version, SnapshotRecord { kind, ..record })
-        };
-        let taken: Vec<ListedSnapshot> =
-            self.snapshots.list(id, volume).await?.into_iter().map(relabelled).collect();
+        let (schedule, taken) =
+            (turn.schedule.rotation(), turn.for_rotation(&self.snapshots.list(id, volume).await?));
         let time_for = |record: &SnapshotRecord| self.snapshots.time_for(record);
         let mut expired = rotation::expired_snapshots(
             &Some(schedule).into(),
@@ -380,8 +382,8 @@ impl Policies {
             time_for,
         );
         // The extra snapshots of a group that has grown must not displace those of the periods that are kept.
-        let kept = calendar::kept_since_ms(&turn.schedule, &turn.zone, turn.due_ms)..=now_ms();
-        expired.retain(|(_, record)| !kept.contains(&record.taken_unix_ms));
+        let kept = turn.kept_since_ms().map(|since_ms| since_ms..=now_ms());
+        expired.retain(|(_, record)| kept.as_ref().is_none_or(|kept| !kept.contains(&record.taken_unix_ms)));
         self.snapshots.drop_expired(id, volume, expired).await
     }
 }
@@ -402,7 +404,13 @@ impl Followed {
 
     fn trouble(&self, turn: &Turn, volume: &VolumeName) -> Option<Message> {
         let is_late = is_late(self.due_since, turn.schedule.interval.every_seconds);
-        self.failure.clone().or_else(|| is_late.then(|| message!("scheduled-snapshot-late", volume)))
+        // Without a policy, the event has told of the first failure.
+        let has_lasted =
+            turn.policy.is_some() || self.due_since.is_some_and(|since| since.elapsed() > RETRY * 3);
+        self.failure
+            .clone()
+            .filter(|_| has_lasted)
+            .or_else(|| is_late.then(|| message!("scheduled-snapshot-late", volume)))
     }
 }
 
@@ -424,43 +432,9 @@ impl Group {
     }
 }
 
-impl Turn {
-    /// Whether a snapshot of this time is the one that is due. The other node's clock may be a little ahead; a date far ahead came
-    /// from a wrong clock.
-    fn includes(&self, taken_ms: u64) -> bool {
-        (self.due_ms.saturating_sub(CLOCK_SLACK_MS)
-            ..self.next_ms.max(now_ms()).saturating_add(CLOCK_SLACK_MS))
-            .contains(&taken_ms)
-    }
-
-    /// It includes the frequency, because several schedules may be due at once.
-    fn name(&self) -> String {
-        let shown = calendar::show(&self.schedule);
-        let days =
-            if shown.days.is_empty() { String::new() } else { format!("-{}", shown.days.replace(',', ".")) };
-        let every = gemel_rpc::time::show_interval(shown.every_seconds);
-        format!("{}-{every}{days}-{}", self.policy, show_seconds(now_ms()))
-    }
-
-    fn request(&self, groups: &[Rc<Group>], name: String) -> CreateSnapshotGroupRequest {
-        CreateSnapshotGroupRequest {
-            volumes: groups
-                .iter()
-                .flat_map(|group| group.volumes.values())
-                .map(VolumeName::to_string)
-                .collect(),
-            name,
-            protected_until_ms: self.schedule.interval.protected_until_unix_ms(now_ms()),
-            ..CreateSnapshotGroupRequest::default()
-        }
-    }
-}
-
 /// Ends the name of a snapshot that was taken without its group.
 const ALONE: &str = "-alone";
 /// The delay before a failed snapshot is retried.
 const RETRY: Duration = Duration::from_secs(5);
 /// How long a volume waits for its group.
 const GROUP_WAIT: Duration = Duration::from_secs(120);
-/// How far the nodes' clocks may differ without causing a second snapshot.
-const CLOCK_SLACK_MS: u64 = 20_000;

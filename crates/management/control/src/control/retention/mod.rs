@@ -9,8 +9,7 @@
 //! during its resync. When space is low, a window is thinned, and then shortened, before anything else gives way.
 
 mod cuts;
-pub(super) mod delays;
-pub(super) mod schedules;
+
 mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +41,7 @@ use gemel_peer::quorum::QuorumHandle;
 use gemel_rpc::time::show_seconds;
 use gemel_volume::{PruneRule, newer_half_since, recovery_point_interval_seconds};
 
-/// Decides how long snapshots and recovery points are kept: schedules, retention windows, and deletion on request.
+/// Decides how long snapshots and recovery points are kept: retention windows, and deletion on request.
 pub struct Retention {
     core: Arc<Core>,
     data_plane: Arc<DataPlane>,

@@ -1,5 +1,6 @@
 //! A turn begins with a *round*: one cut of all the policy's volumes, or of as many groups as fit into one. If that fails, or if
-//! hosts have to be quiesced, each consistency group is taken by itself.
+//! hosts have to be quiesced, each consistency group is taken by itself. The schedules of a single volume then share a round, so that its
+//! hosts are quiesced once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -7,18 +8,20 @@ use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
-use super::{CLOCK_SLACK_MS, Group, Job, Policies, Turn};
+use super::turn::CLOCK_SLACK_MS;
+use super::{Group, Job, Policies, Turn};
 use crate::control::{Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_message::message;
-use gemel_node::engine::VolumeSnapshot;
 use gemel_plan::snapshots::MAX_GROUP_VOLUMES;
 use gemel_rpc::management::{CreateSnapshotGroupRequest, Snapshot};
 
 /// Groups that are taken at one cut.
 pub(super) struct Round {
     groups: Vec<Rc<Group>>,
+    /// The turns of a single volume, each with the end of its snapshot's name.
+    turns: Vec<(Rc<Turn>, String)>,
     /// The first of their jobs tries it, and the others wait for that.
     tried: OnceCell<()>,
 }
@@ -39,8 +42,22 @@ pub(super) fn form(groups: &[Rc<Group>], seen: &BTreeSet<VolumeId>, jobs: &mut [
             groups.push(group.clone());
         }
         let own = Vec::from_iter(groups.iter().filter_map(|group| jobs.remove(group.own.first()?)));
-        let round = (groups.len() > 1).then(|| Rc::new(Round { groups, tried: OnceCell::new() }));
+        let round =
+            (groups.len() > 1).then(|| Rc::new(Round { groups, turns: Vec::new(), tried: OnceCell::new() }));
         own.into_iter().for_each(|job| job.round.clone_from(&round));
+    }
+}
+
+/// Gives one round to the jobs of each single volume.
+pub(super) fn share_quiescing(jobs: &mut [Job]) {
+    let mut by_volume = BTreeMap::<_, Vec<_>>::new();
+    jobs.iter_mut()
+        .filter(|job| job.group.volumes.len() == 1)
+        .for_each(|job| by_volume.entry(job.group.own[0]).or_default().push(job));
+    for jobs in by_volume.into_values().filter(|jobs| jobs.len() > 1) {
+        let turns = jobs.iter().map(|job| (job.turn.clone(), job.group.suffix(1))).collect();
+        let round = Rc::new(Round { groups: vec![jobs[0].group.clone()], turns, tried: OnceCell::new() });
+        jobs.into_iter().for_each(|job| job.round = Some(round.clone()));
     }
 }
 
@@ -53,29 +70,40 @@ impl Policies {
         take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
     ) {
         let attempt = async || {
+            let Some(policy) = turn.policy.as_ref().filter(|_| round.turns.is_empty()) else {
+                return self.take_turns(round).await;
+            };
             // The leader's clock may be behind.
             let slack = Duration::from_millis((turn.due_ms + CLOCK_SLACK_MS).saturating_sub(now_ms()));
             if tokio::time::timeout(WAIT.max(slack), self.is_to_lead(turn, round)).await == Ok(true)
                 && let Err(error) = self.take_together(turn, &round.groups, take_group).await
             {
-                let message = message!("policy-round-failed", policy = turn.policy, error);
-                self.core.events.log_info(
-                    "policy-round-split",
-                    message,
-                    &[("policy", turn.policy.to_string())],
-                );
+                let message = message!("policy-round-failed", policy, error);
+                self.core.events.log_info("policy-round-split", message, &[("policy", policy.to_string())]);
             }
         };
         round.tried.get_or_init(attempt).await;
     }
 
+    /// After a failure, each job tries for itself, and reports that.
+    async fn take_turns(&self, Round { groups, turns, .. }: &Round) {
+        let (id, volume) = (groups[0].own[0], &groups[0].volumes[&groups[0].own[0]]);
+        let Ok(listed) = self.snapshots.list(id, volume).await else { return };
+        let due = Vec::from_iter(
+            turns
+                .iter()
+                .filter(|(turn, _)| !turn.is_in(&listed))
+                .map(|(turn, suffix)| (&**turn, suffix.as_str())),
+        );
+        if due.len() > 1 {
+            let _ = self.take_alone(&due, id, volume).await;
+        }
+    }
+
     /// False once a volume has the turn's snapshot, as it may from before a restart. The other node's rounds wait for that.
     async fn is_to_lead(&self, turn: &Turn, round: &Round) -> bool {
         let has_snapshot = async |(id, volume): (&VolumeId, &VolumeName)| {
-            let listed = self.snapshots.list(*id, volume).await.unwrap_or_default();
-            listed.iter().any(|VolumeSnapshot { record, .. }| {
-                record.group == Some(turn.mark) && turn.includes(record.taken_unix_ms)
-            })
+            turn.is_in(&self.snapshots.list(*id, volume).await.unwrap_or_default())
         };
         let own = round.groups.iter().flat_map(|group| group.own.iter().map(|id| (id, &group.volumes[id])));
         let own = Vec::from_iter(own);
