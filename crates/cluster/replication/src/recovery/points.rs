@@ -100,9 +100,12 @@ impl<'a> Descriptions<'a> {
     pub(super) fn choose(&self, disks: &mut Vec<Disk>, selection: &Selection) -> Option<(u32, u64)> {
         self.go_back(disks, selection);
         let has_begun = disks.iter().any(|disk| disk.state.has_begun());
-        // The source has replaced all disks of the last point by some that have not arrived.
+        // The source has replaced all disks of the last point by some that have never arrived.
+        let has_arrived = |disk: &Disk| disk.id.is_some_and(|id| self.with(id).next().is_some());
         let is_replaced = disks.iter().any(|disk| disk.state == DiskState::NoPoint)
-            && disks.iter().all(|disk| disk.state != DiskState::Ready);
+            && !disks.iter().any(|disk| {
+                disk.state == DiskState::Ready || disk.state == DiskState::NoPoint && has_arrived(disk)
+            });
         let votes = |disk: &&Disk| {
             disk.state == DiskState::Ready
                 || is_replaced && disk.state == DiskState::Deleted && self.manifest(disk).is_some()

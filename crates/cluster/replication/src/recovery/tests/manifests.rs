@@ -198,3 +198,15 @@ fn a_name_and_a_time_select_only_the_machine_of_that_time() {
     let by_name = Selection { key: String::new(), only, with_disk, ..at(25, [&[10], &[10, 30], &[20, 30]]) };
     assert_eq!(third.plan_of(&by_name), "b0#3 ready");
 }
+
+#[test]
+fn a_replaced_disk_does_not_stand_in_for_a_successor_whose_points_are_gone() {
+    let mut third = Third::with(&[(1, "a0", 1), (2, "a1", 1)]);
+    third.learn(&[(1, "a0"), (2, "a1")], &[]);
+    third.arrive(10, &[(1, "a0")]);
+    third.learn(&[(2, "a1")], &[1]);
+    third.arrive(200, &[(2, "a1")]);
+    assert_eq!(third.plan_of(&at(300, [&[10], &[400], &[]])), "a0#1 deleted, a1#2 no-point");
+    third.change(2, |own| own.role = ReplicationRole::Replica(ReplicaState::default()));
+    assert_eq!(third.planned(None), "a0#1 deleted, a1#2 no-point");
+}
