@@ -156,7 +156,7 @@ impl Policies {
                 let turns = record
                     .snapshot_schedules
                     .iter()
-                    .map(|interval| Rc::new(Turn::of_volume(interval, &record.snapshot_schedules)));
+                    .map(|interval| Rc::new(Turn::of_volume(interval, &record.snapshot_schedules, now_ms())));
                 troubles.extend(turns.fold(None, |first, turn| first.or(follow(&turn, &group, &mut jobs))));
             }
         }
@@ -198,10 +198,11 @@ impl Policies {
         take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
     ) -> Progress {
         if let Some(round) = &job.round {
-            self.await_round(&job.turn, round, take_group).await;
+            job.together = self.await_round(&job.turn, round, take_group).await.map(Err);
         }
         let mut progress = Progress::new();
         for (id, mut followed) in std::mem::take(&mut job.due) {
+            let reported = followed.failure.clone();
             let taken = self.follow_volume(&mut job, id, &mut followed, take_group).await;
             let has_failed = match &taken {
                 Ok(is_complete) => !is_complete && matches!(job.together, Some(Err(_))),
@@ -227,10 +228,9 @@ impl Policies {
                         Some(_) => message!("policy-volume-failed", volume, reason),
                         None => message!("scheduled-snapshot-failed", volume, reason),
                     };
+                    followed.failure = Some(message.clone());
                     // A policy has one event for all its volumes.
-                    if followed.failure.replace(message.clone()) != Some(message.clone())
-                        && job.turn.policy.is_none()
-                    {
+                    if followed.failure != reported && job.turn.policy.is_none() {
                         self.core.events.log_warning(
                             "snapshot-failed",
                             message,
@@ -286,6 +286,7 @@ impl Policies {
                 Some(Err(_)) if !group.volumes.keys().all(|id| self.still_applies(turn, *id)) => {
                     return Ok(false);
                 }
+                Some(Err(refusal)) if size == 1 => return Err(refusal.clone()),
                 _ if size == 1 => self
                     .take_alone(&[(turn, &group.suffix(1))], id, volume)
                     .await
@@ -332,25 +333,27 @@ impl Policies {
         let stems = Vec::from_iter(turns.iter().map(|(turn, _)| turn.name()));
         let names =
             Vec::from_iter(stems.iter().zip(turns).map(|(stem, (_, suffix))| format!("{stem}{suffix}")));
+        let mut times = Vec::new();
         let taking = async {
-            let mut times = Vec::new();
+            let mut outcome = Ok(());
             for ((turn, _), name) in turns.iter().zip(&names) {
-                if !self.still_applies(turn, id) {
-                    return Err(Refusal::Elsewhere(message!("volume-temporarily-not-served", volume)));
-                }
-                times
-                    .push(self.snapshots.take_as(id, volume, turn.record(name)?).await?.record.taken_unix_ms);
+                let taken = match self.still_applies(turn, id) {
+                    true => self.snapshots.take_as(id, volume, turn.record(name)?).await,
+                    false => Err(Refusal::Elsewhere(message!("volume-temporarily-not-served", volume))),
+                };
+                times.push(taken.as_ref().ok().map(|snapshot| snapshot.record.taken_unix_ms));
+                outcome = outcome.and(taken.map(drop));
             }
-            Ok(times)
+            outcome
         };
-        let times = self.snapshots.with_hosts_quiesced(&[volume], &names.join(" "), true, taking).await?;
+        let outcome = self.snapshots.with_hosts_quiesced(&[volume], &names.join(" "), true, taking).await;
         for (((turn, suffix), stem), taken_ms) in turns.iter().zip(&stems).zip(times) {
-            if turn.policy.is_some() && *suffix != ALONE {
+            if let Some(taken_ms) = taken_ms.filter(|_| turn.policy.is_some() && *suffix != ALONE) {
                 // Its group may have had more volumes until now.
                 self.snapshots.record_roster(Some(stem), [(id, volume.clone())].into(), taken_ms).await;
             }
         }
-        Ok(())
+        outcome
     }
 
     /// A job may wait long for the site's commands. The volume may be deleted meanwhile, or the schedule changed.

@@ -23,7 +23,7 @@ pub(super) struct Round {
     /// The turns of a single volume, each with the end of its snapshot's name.
     turns: Vec<(Rc<Turn>, String)>,
     /// The first of their jobs tries it, and the others wait for that.
-    tried: OnceCell<()>,
+    tried: OnceCell<Option<Refusal>>,
 }
 
 /// The volumes of both nodes for which a turn has begun, by the turn's mark and due time.
@@ -62,13 +62,13 @@ pub(super) fn share_quiescing(jobs: &mut [Job]) {
 }
 
 impl Policies {
-    /// Takes a round, or waits a moment for the node that leads it.
+    /// Takes a round, or waits a moment for the node that leads it. Returns the failure of a single volume's round.
     pub(super) async fn await_round(
         &self,
         turn: &Turn,
         round: &Round,
         take_group: &impl AsyncFn(CreateSnapshotGroupRequest, u64) -> Result<Vec<Snapshot>, Refusal>,
-    ) {
+    ) -> Option<Refusal> {
         let attempt = async || {
             let Some(policy) = turn.policy.as_ref().filter(|_| round.turns.is_empty()) else {
                 return self.take_turns(round).await;
@@ -81,23 +81,21 @@ impl Policies {
                 let message = message!("policy-round-failed", policy, error);
                 self.core.events.log_info("policy-round-split", message, &[("policy", policy.to_string())]);
             }
+            None
         };
-        round.tried.get_or_init(attempt).await;
+        round.tried.get_or_init(attempt).await.clone()
     }
 
-    /// After a failure, each job tries for itself, and reports that.
-    async fn take_turns(&self, Round { groups, turns, .. }: &Round) {
+    async fn take_turns(&self, Round { groups, turns, .. }: &Round) -> Option<Refusal> {
         let (id, volume) = (groups[0].own[0], &groups[0].volumes[&groups[0].own[0]]);
-        let Ok(listed) = self.snapshots.list(id, volume).await else { return };
+        let listed = self.snapshots.list(id, volume).await.ok()?;
         let due = Vec::from_iter(
             turns
                 .iter()
                 .filter(|(turn, _)| !turn.is_in(&listed))
                 .map(|(turn, suffix)| (&**turn, suffix.as_str())),
         );
-        if due.len() > 1 {
-            let _ = self.take_alone(&due, id, volume).await;
-        }
+        if due.len() > 1 { self.take_alone(&due, id, volume).await.err() } else { None }
     }
 
     /// False once a volume has the turn's snapshot, as it may from before a restart. The other node's rounds wait for that.

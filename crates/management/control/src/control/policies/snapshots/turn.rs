@@ -45,18 +45,13 @@ impl Turn {
         }
     }
 
-    pub(super) fn of_volume(interval: SnapshotSchedule, all: &SnapshotSchedules) -> Self {
-        let (mark, every_ms) = (interval.every_seconds, interval.every_seconds * 1000);
-        let (due_ms, is_heir) = (now_ms() / every_ms * every_ms, rotation::heir(all) == Some(interval));
-        Self {
-            policy: None,
-            schedule: interval.into(),
-            zone: TimeZone::UTC,
-            mark,
-            is_heir,
-            due_ms,
-            next_ms: due_ms + every_ms,
-        }
+    /// It begins anew whenever one of `all` is due, so that a long schedule's snapshots expire soon after their protection.
+    pub(super) fn of_volume(interval: SnapshotSchedule, all: &SnapshotSchedules, now_ms: u64) -> Self {
+        let periods = all.iter().map(|other| other.every_seconds * 1000).map(|ms| (now_ms / ms * ms, ms));
+        let (due_ms, next_ms) =
+            periods.fold((0, u64::MAX), |(due, next), (start, ms)| (due.max(start), next.min(start + ms)));
+        let (mark, is_heir) = (interval.every_seconds, rotation::heir(all) == Some(interval));
+        Self { policy: None, schedule: interval.into(), zone: TimeZone::UTC, mark, is_heir, due_ms, next_ms }
     }
 
     /// Whether its schedule has taken a snapshot.
@@ -147,8 +142,20 @@ mod tests {
             [(3600, "auto-1h-2"), (604_800, "auto-7d-2"), (5400, "auto-90m-2"), (61, "auto-61s-2")]
         {
             let interval = SnapshotSchedule { every_seconds, keep: 1, protect_seconds: 0 };
-            let name = Turn::of_volume(interval, &Some(interval).into()).name();
+            let name = Turn::of_volume(interval, &Some(interval).into(), 0).name();
             assert!(name.starts_with(stem) && SnapshotRecord::is_name(&name), "{name}");
         }
+    }
+
+    #[test]
+    fn a_long_schedule_is_looked_at_whenever_a_short_one_is_due() {
+        let [hourly, daily] = [3600, 86_400].map(|every_seconds| SnapshotSchedule {
+            every_seconds,
+            keep: 1,
+            protect_seconds: 0,
+        });
+        let all = SnapshotSchedules::from(Some(hourly)).with(daily);
+        let at = |seconds: u64| Turn::of_volume(daily, &all, seconds * 1000);
+        assert!(at(3600) == at(7199) && at(7199) != at(7200));
     }
 }
